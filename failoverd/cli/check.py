@@ -101,7 +101,12 @@ def _verdict_of_checks(readiness: Readiness, *, is_unmonitored: bool = False) ->
     failed = sorted({check["check"] for check in readiness["checks"] if check["verdict"] == "fail"})
     if failed:
         return f"The check{'s' * (len(failed) > 1)} {they(failed, 'fails', 'fail')}."
-    return f"No check fails{', but no daemon monitors this cluster' if is_unmonitored else ''}."
+    opening = f"No check fails{', but no daemon monitors this cluster' if is_unmonitored else ''}."
+    return " ".join([opening, *_hazards(readiness)])
+
+
+def _hazards(readiness: Readiness) -> list[str]:
+    return list(dict.fromkeys(filter(None, (check.get("hazard") for check in readiness["checks"]))))
 
 
 def _fresh_status(
@@ -123,7 +128,7 @@ def verdict_of(status: Status, document: Readiness) -> tuple[str, str]:
     """Return the verdict and the forecast of a status that was read after these checks."""
     verdict, forecast = status.get("headline") or (_verdict_of_checks(document), "")
     is_calm = "verdict" in status and status["verdict"]["level"] in ("well", "pending")
-    if document["ready"] is False and is_calm:
+    if is_calm and (document["ready"] is False or _hazards(document)):
         verdict = _verdict_of_checks(document)  # The cluster has changed since the checks ran.
     return verdict, forecast
 

@@ -111,6 +111,9 @@ AGAIN_S = 0.2
 SUSPICION_S = 5.0
 """How long background probes wait to see whether a suspected failure leads to a failover."""
 
+_COMPARED = NOT_IN_ELECTION | {"risky_differences"}
+"""The checks that only a new comparison of the nodes can clear."""
+
 
 def _may_recover_soon(machine: Machine) -> Iterator[NodeName]:
     """Yield the nodes with a problem that is likely to be gone after the next probe.
@@ -376,7 +379,7 @@ class ReadinessMonitor:
         if is_requested:
             await comparisons.update(self._watched.machine)
         elif not self._must_wait():
-            is_failing = any(c.failed and c.name in NOT_IN_ELECTION for c in self.checks)
+            is_failing = any(c.in_verdict and c.name in _COMPARED for c in self.checks)
             await comparisons.update_if_due(self._watched.machine, is_failing=is_failing)
         if nodes is self._watched.nodes:
             self._judged = situation
@@ -451,7 +454,10 @@ class ReadinessMonitor:
         if not standing.leads:
             # A follower would refuse these commands.
             survey = replace(survey, to_do="", by_hand="")
-        return replace(survey, accepted_differences=tuple(self.accepted_differences()))
+        raised = frozenset((c.concern, c.node) for c in self.checks if c.concern)
+        return replace(
+            survey, accepted_differences=tuple(self.accepted_differences()), raised=raised
+        )
 
     def _must_wait(self) -> bool:
         """Return whether an incident is open or some node has not been polled yet."""

@@ -25,6 +25,8 @@ class CheckResult(TypedDict):
     """Whether it does so only because timeouts have left it without a recent result."""
     downgraded: NotRequired[bool]
     """Whether this is a failure that counts as a warning, since another standby could take over."""
+    hazard: NotRequired[str]
+    """The verdict's sentence for a warning that degrades it. Otherwise it is empty."""
 
 
 class NodeDifference(TypedDict):

@@ -74,7 +74,7 @@ from failoverd.observability.incident_summary import UNDER_WAY
 from failoverd.observability.log import DROPPED
 from failoverd.observability.node_status import lag_bytes, role_of
 from failoverd.observability.ongoing_problems import Ongoing
-from failoverd.observability.verdict import OVERDUE, ClusterVerdict, Kind, Level, judge
+from failoverd.observability.verdict import OVERDUE, ClusterVerdict, FailedCheck, Kind, Level, judge
 
 BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.3, 0.5, 0.75, 1, 2, 5, 10, 30, 60, 120, 300)
 
@@ -193,7 +193,7 @@ class ClusterMetrics:
     def verdict(self) -> ClusterVerdict:
         """The verdict as of the latest step."""
         failed = [
-            (c.name, c.node, OVERDUE if c.is_overdue else c.verdict)
+            FailedCheck(c.name, c.node, OVERDUE if c.is_overdue else c.verdict, c.hazard)
             for c in self.checks
             if c.in_verdict
         ]

@@ -66,6 +66,7 @@ from failoverd.observability.synchronous_status import keeper_status, synchronou
 from failoverd.observability.verdict import (
     OVERDUE,
     ClusterVerdict,
+    FailedCheck,
     FailedChecks,
     judge,
 )
@@ -90,6 +91,7 @@ def readiness_document(
                 "in_verdict": item.in_verdict,
                 "overdue": item.is_overdue,
                 "downgraded": item.is_downgraded,
+                "hazard": item.hazard,
             }
             for item in checks
         ],
@@ -323,7 +325,14 @@ def _failed_checks(readiness: Readiness | None) -> FailedChecks | None:
         return None
     checks = [] if readiness is None else readiness["checks"]
     return [
-        (c["check"], c["node"], OVERDUE if c.get("overdue") else c["verdict"])
+        FailedCheck(
+            c["check"],
+            c["node"],
+            OVERDUE if c.get("overdue") else c["verdict"],
+            c.get("hazard", ""),
+            c["sentence"],
+            c["fix"],
+        )
         for c in checks
         if c["in_verdict"]
     ]

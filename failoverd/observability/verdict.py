@@ -44,6 +44,7 @@ from failoverd.core.failover.preconditions import FailoverPreview
 from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.failover.sync_setting import has_fallen_back
 from failoverd.core.policy import Policy
+from failoverd.core.readiness.concerns import acceptance_key
 from failoverd.core.readiness.fixes import psql
 from failoverd.core.readiness.survey import Verdict
 from failoverd.core.reconcile.coverage import coverage, is_configured
@@ -155,8 +156,20 @@ class ClusterVerdict:
         return any(problem.needs_operator for problem in self.problems)
 
 
-FailedChecks = Sequence[tuple[str, str | None, str]]
-"""The name, the node and the verdict of each readiness check that counts as a problem."""
+@dataclass(frozen=True, slots=True)
+class FailedCheck:
+    """The result of a readiness check that counts as a problem."""
+
+    name: str
+    node: str | None
+    verdict: str
+    hazard: str = ""
+    """The sentence for a warning that degrades the verdict, or "" for any other result."""
+    sentence: str = ""
+    fix: str = ""
+
+
+FailedChecks = Sequence[FailedCheck]
 
 OVERDUE = "overdue"
 """Takes the place of the verdict of a check that has no recent result because it times out."""
@@ -250,6 +263,8 @@ def _is_planned(problem: Problem, machine: Machine) -> bool:
         return is_primary_down_on_purpose(machine) and not problem.needs_operator
     if problem.kind in (Kind.NODE, Kind.REPLICATION):
         return problem.subject in plan.remaining[:1] and not problem.needs_operator
+    if problem.kind is Kind.CHECK:  # The nodes take a changed setting one after the other.
+        return problem.subject in ("equal_settings", "risky_differences")
     return problem.kind is Kind.COVERAGE and not problem.subject
 
 
@@ -716,11 +731,7 @@ _REPEATED_BY = {"failover_possible": Kind.COVERAGE, "keeper": Kind.KEEPER}
 
 _CHECKS = {
     OVERDUE: "Some checks time out: see `failoverd check`.",
-    "archiver": "The primary's WAL is not being archived.",
     "breaking_differences": "A standby differs from the primary: see `failoverd diff`.",
-    "slot_survival": "A failover would lose a logical slot.",
-    "synchronous_commit": "Some commits bypass synchronous replication.",
-    "writable_databases": "A database is set read-only.",
 }
 
 
@@ -737,22 +748,22 @@ def _check_problems(
     running = Problem(Kind.STARTING, Level.PENDING, "The checks are running.", "checks")
     if failed is None:
         return [running]
-    failed = [
-        (OVERDUE if result == OVERDUE else name, node, result) for name, node, result in failed
-    ]
+    failed = [replace(c, name=OVERDUE) if c.verdict == OVERDUE else c for c in failed]
     kinds = {problem.kind for problem in known}
     of_node = (Kind.NODE, Kind.REPLICATION, Kind.DISK_FULL, Kind.SAFEGUARD)
     broken = {p.subject for p in known if p.kind in of_node and p.subject}
     broken |= silent if Kind.COMMITS_HANG in kinds else set()
     measured = {problem.subject for problem in known if problem.kind is Kind.DISK_FULL}
-    full = {node for name, node, _ in failed if name == "disk_space" and node}
-    names = {
-        name
-        for name, node, verdict in failed
-        if name != "disk_space" and node not in broken and _REPEATED_BY.get(name) not in kinds
-        if verdict != Verdict.UNKNOWN
-    }
-    if not (known or full or names):
+    full = {c.node for c in failed if c.name == "disk_space" and c.node and not c.hazard}
+    news = [
+        check
+        for check in failed
+        if check.node not in broken and _REPEATED_BY.get(check.name) not in kinds
+        if check.verdict != Verdict.UNKNOWN
+    ]
+    names = {check.name for check in news if not check.hazard} - {"disk_space"}
+    hazards = [_hazard_problem(check) for check in news if check.hazard]
+    if not (known or full or names or hazards):
         return [running] if failed else []
     return [
         *(
@@ -763,4 +774,14 @@ def _check_problems(
             Problem(Kind.CHECK, Level.DEGRADED, _CHECKS.get(name, f"The check {name} fails."), name)
             for name in sorted(names)
         ),
+        *dict.fromkeys(hazards),
     ]
+
+
+def _hazard_problem(check: FailedCheck) -> Problem:
+    lines = [
+        f"{check.node}: {check.sentence}" if check.node else check.sentence,
+        *(f"  fix: {fix}" for fix in check.fix.splitlines()),
+        f"  To accept this risk instead, add {acceptance_key(check.name)} to accept_differences.",
+    ]
+    return Problem(Kind.CHECK, Level.DEGRADED, check.hazard, check.name, hint="\n".join(lines))

@@ -8,13 +8,15 @@ from pathlib import Path
 from failoverd.core.diagnosis.diagnosis import ROWS
 from failoverd.core.readiness.checks import NAMES
 from failoverd.core.readiness.checks import ROWS as CHECKS
+from failoverd.core.readiness.concerns import Concern, Weight
 from failoverd.core.readiness.recovery_time import MEANING
-from failoverd.core.readiness.server_checks import SETTINGS
+from failoverd.core.readiness.server_checks import SETTINGS, concern_of_setting
 from failoverd.core.state.effect_traits import TRAITS
 from tests.docs.configuration_page import page as configuration
 from tests.docs.manual import completion, manual
 from tests.docs.metrics_page import page as metrics
 from tests.docs.rehearsals import REHEARSALS, Rehearsal
+from tests.support.concerns import declared_concerns
 
 DOCS = Path(__file__).parents[2] / "docs"
 
@@ -63,6 +65,22 @@ def with_part(page: str, name: str, part: Callable[[], str]) -> str:
     return f"{before}{begin}\n{part()}\n{end}{after}"
 
 
+DEGRADES = {Weight.HAZARD: "yes", Weight.POLLED: "by the polls", Weight.CAUTION: "no"}
+
+
+def warnings() -> str:
+    """Return the rows of a table that says for each kind of warning whether it degrades."""
+    groups: dict[tuple[str, Weight], list[Concern]] = {}
+    for concern in declared_concerns():
+        groups.setdefault((concern.check, concern.weight), []).append(concern)
+    return "\n".join(
+        f"| `{name}` | {word} | {' '.join(c.text.format(node='pg2') for c in group)} |"
+        for name in NAMES
+        for weight, word in DEGRADES.items()
+        if (group := groups.get((name, weight)))
+    )
+
+
 def readiness() -> str:
     """Return the page that lists the readiness checks, the fault kinds and harmful settings."""
     means = (" ".join((row.judge.__doc__ or "").split()) for row in CHECKS)
@@ -70,15 +88,19 @@ def readiness() -> str:
         f"| `{name}` | {meaning} |" for name, meaning in zip(NAMES, means, strict=True)
     )
     faults = "\n".join(f"| `{fault}` | {meaning} |" for fault, meaning in MEANING.items())
-    settings = "\n".join(f"| `{name}` | {where} | {harm} |" for name, harm, where, _ in SETTINGS)
+    settings = "\n".join(
+        f"| `{name}` | {where} | {harm} | {DEGRADES[concern_of_setting(name).weight]} |"
+        for name, harm, where, _ in SETTINGS
+    )
     return f"""\
 # Would a failover work now?
 
 `failoverd check` answers this and prints a fix for each problem. It changes nothing, works with or
 without a daemon, and exits with 1 if a check fails. The daemon runs the same checks every five
-minutes (every 45 s while one fails) and right after a role change, but never during a failover; the
-result is `failoverd_ready`. A failure on a standby is only a warning if another standby could take
-over. `?` means that the result is unknown because something else failed first.
+minutes (every 45 s while one degrades the verdict) and right after a role change, but never during
+a failover; the result is `failoverd_ready`. A failure on a standby is only a warning if another
+standby could take over.
+`?` means that the result is unknown because something else failed first.
 [Rehearsals](rehearsals.md), and steps that grow with the number of relations, run hourly.
 
 A check that times out never passes. It warns, and shows its last completed result with its age. A
@@ -89,6 +111,26 @@ no result from the last two hours (`overdue` in JSON).
 | check | passes if |
 |---|---|
 {checks}
+
+## Which warnings degrade the verdict
+
+A warning never prevents a failover, and changes neither the exit status nor `failoverd_ready`. It
+degrades [the verdict](monitoring.md#the-verdict) if it is a known fault that one ordinary event,
+such as a restart, a dropped connection or a failover, would turn into an outage, a loss, a broken
+backup or a node that stays out of the cluster. `status` then shows the fault and its fix (`hazard`
+in JSON). A standby's failure that is only a warning degrades the verdict too.
+
+After a repair, `failoverd check` clears the verdict at once. Otherwise that takes about a minute,
+or five for a difference or a fencing method. A node in maintenance does not count, nor does a fault
+that matters only to a primary on a node with `priority: never`. To accept a check's warnings, add
+`warning:CHECK` to [`accept_differences`](differences.md#accepting-a-difference).
+
+"By the polls" means that the verdict has a problem of its own for that fault. A check that is not
+listed has no warning of its own.
+
+| check | degrades | the fault, or why all is well despite it |
+|---|---|---|
+{warnings()}
 
 ## The longest outage
 
@@ -103,8 +145,8 @@ outstanding now. The check `rto` fails if the total exceeds `failover.rto`.
 
 ## Settings that harm a failover
 
-| PostgreSQL setting | warning if it is | reason |
-|---|---|---|
+| PostgreSQL setting | warning if it is | reason | degrades the verdict |
+|---|---|---|---|
 {settings}
 
 ## Every action and its rehearsal

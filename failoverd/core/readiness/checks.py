@@ -23,6 +23,8 @@ from failoverd.core.readiness import server_checks as server
 from failoverd.core.readiness import session_checks as session
 from failoverd.core.readiness import standby_checks as standby
 from failoverd.core.readiness import unreplicated_checks as unreplicated
+from failoverd.core.readiness.comparison.difference import is_accepted
+from failoverd.core.readiness.concerns import acceptance_key, hazard
 from failoverd.core.readiness.fixes import here
 from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, Verdict, fails, not_known
 from failoverd.core.readiness.timeouts import with_timeouts
@@ -39,7 +41,18 @@ NAMES = tuple(row.judge.__name__ for row in ROWS)
 def run_checks(survey: Survey) -> tuple[Check, ...]:
     """Run every check that applies, in table order."""
     checks = tuple(check for row in ROWS for check in _results(row, survey))
-    return tuple(_downgrade(checks, survey))
+    return tuple(_excuse(check, survey) for check in _downgrade(checks, survey))
+
+
+def _excuse(check: Check, survey: Survey) -> Check:
+    """Keep a hazard out of the verdict if it was accepted, or cannot matter on this node."""
+    if check.concern is None:
+        return check
+    is_replica = check.node in survey.standbys and survey.policy.nodes[NodeName(check.node)].never
+    is_excused = (is_replica and check.concern.as_primary) or is_accepted(
+        acceptance_key(check.name), survey.accepted_differences
+    )
+    return replace(check, is_problem=False) if is_excused else check
 
 
 def _results(row: Row, survey: Survey) -> Iterator[Check]:
@@ -117,9 +130,24 @@ def _downgrade(checks: tuple[Check, ...], survey: Survey) -> Iterator[Check]:
         others = [name for name in eligible if name != check.node]
         if replaceable and others and survey.primary is not None and not check.endangers_cluster:
             message = f"{check.sentence} ({' or '.join(others)} could take over)"
-            yield replace(check, verdict=Verdict.WARN, sentence=message, is_downgraded=True)
+            yield _as_warning(check, message)
         else:
             yield check
+
+
+_POLLED = frozenset({"sql", "streaming", "lag"})
+"""The checks of a standby whose faults the verdict takes from the polls."""
+
+
+def _as_warning(failure: Check, sentence: str) -> Check:
+    """Return a standby's failure as a warning, which is a hazard since the standby is unusable."""
+    warning = replace(failure, verdict=Verdict.WARN, sentence=sentence, is_downgraded=True)
+    if failure.name in _POLLED:
+        return warning
+    headline = f"The check {failure.name} fails on {{node}}."
+    return replace(
+        warning, is_problem=True, concern=hazard(failure.name, headline, as_primary=True)
+    )
 
 
 ALONE = frozenset({"other_failoverd", "other_manager", "node_address", "replication_login"})

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from failoverd.core.facts.cluster import NodeName, TargetName
+from failoverd.core.readiness import decisions
+from failoverd.core.readiness.concerns import Concern
 from failoverd.core.readiness.end_to_end import Reach, RedirectProblem
 from failoverd.core.readiness.fixes import here
 from failoverd.core.readiness.survey import (
@@ -32,8 +36,9 @@ def _problems(survey: Survey, node: NodeName | None) -> list[tuple[TargetName, R
     ]
 
 
-def _judge(problems: list[tuple[TargetName, RedirectProblem]]) -> Check:
-    verdict = fails if any(problem.is_certain for _, problem in problems) else warns
+def _judge(concern: Concern, problems: list[tuple[TargetName, RedirectProblem]]) -> Check:
+    is_certain = any(problem.is_certain for _, problem in problems)
+    verdict = fails if is_certain else partial(warns, concern)
     fixes = dict.fromkeys(fix for _, problem in problems for fix in problem.fixes)
     return verdict("; ".join(f"{name}: {problem.sentence}" for name, problem in problems), *fixes)
 
@@ -50,10 +55,10 @@ def end_to_end(survey: Survey) -> Check | None:
         if result.reach is Reach.FAILED
     ] + _problems(survey, None)
     if problems:
-        return _judge(problems)
+        return _judge(decisions.UNCERTAIN_ROUTE, problems)
     summary = "; ".join(f"{name} is {result.sentence}" for name, result in results)
     if any(result.timed_out for _, result in results):
-        return warns(summary, TARGET_FIX)
+        return warns(decisions.UNCERTAIN_ROUTE, summary, TARGET_FIX)
     return passes(summary) if summary else None
 
 
@@ -63,7 +68,7 @@ def redirect_to_node(survey: Survey, node: NodeName) -> Check | None:
         return None
     problems = _problems(survey, node)
     return (
-        _judge(problems)
+        _judge(decisions.UNCERTAIN_REDIRECT, problems)
         if problems
         else passes("no problem was found that would prevent routing clients to this node")
     )
@@ -94,6 +99,7 @@ def application_login(survey: Survey, node: NodeName) -> Check | None:
         return passes("the application's login and query work")
     if errors.get(primary):
         return warns(
+            decisions.UNTESTED_APPLICATION,
             f"the application cannot be tested on {node} ({errors[node]}), because it also fails"
             f" directly on the primary {primary}",
             here("allow the application's role to log in from failoverd's host, in pg_hba.conf"),

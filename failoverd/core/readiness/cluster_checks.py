@@ -10,6 +10,7 @@ from failoverd.core.facts.cluster import COPY_CLIENTS, NodeName, Outcome, WallTi
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.failover.preconditions import stops_within_s
 from failoverd.core.policy import Mode
+from failoverd.core.readiness import decisions
 from failoverd.core.readiness.fixes import RELOAD, Fix, as_postgres, here, psql
 from failoverd.core.readiness.host_checks import judge_certificate
 from failoverd.core.readiness.recovery_time import (
@@ -47,7 +48,11 @@ def one_primary(survey: Survey) -> Check | None:
         if report.server is not None and report.server.read_only:
             reset = psql("alter system reset default_transaction_read_only", RELOAD)
             fix = as_postgres(writable[0], reset, "unless that is intended")
-            return warns(f"{writable[0]} is the primary, but is set to read-only", fix)
+            return warns(
+                decisions.READ_ONLY_PRIMARY,
+                f"{writable[0]} is the primary, but is set to read-only",
+                fix,
+            )
         write = report.write
         if write.ok or write.outcome is Outcome.NOT_TRIED:
             return passes(message)
@@ -77,7 +82,11 @@ def failover_possible(survey: Survey) -> Check | None:
         return fails(why, here("first fix the failures of the `sql` check"))
     if len(survey.policy.nodes) == 1 and survey.view.report(survey.primary).serves:
         add = here("failoverd add HOST", "HOST must have PostgreSQL's packages installed")
-        return warns(f"{survey.primary} is the only node, so no standby could take over", add)
+        return warns(
+            decisions.ONLY_NODE,
+            f"{survey.primary} is the only node, so no standby could take over",
+            add,
+        )
     if survey.view.server(survey.primary) is None:
         message = f"{survey.primary} cannot be replaced automatically now: {why}"
     else:
@@ -124,6 +133,7 @@ def unknown_walsenders(survey: Survey) -> Check | None:
         return passes("only nodes of this cluster stream from the primary")
     clients = [f"{name or 'unnamed'} from {address or 'localhost'}" for name, address in unknown]
     return warns(
+        decisions.UNKNOWN_CLIENT,
         f"the primary streams to clients missing from the configuration ({listed(clients)}):"
         " they would not be repointed after a failover",
         *(
@@ -162,7 +172,12 @@ def fence_rungs(survey: Survey, node: NodeName) -> Check | None:
         " fencing.ladder or the node's agent"
     )
     if len(failed) < len(trials):
-        return warns(f"a fencing method does not work ({failures})", fix)
+        # `stop` needs the host. A method that cannot be tested is assumed to work.
+        has_spare = survey.policy.dead_man is not None or any(
+            trial.rung != "stop" and trial.works is not False for trial in trials
+        )
+        concern = decisions.SPARE_FENCING_METHOD if has_spare else decisions.CANNOT_FENCE_HOST
+        return warns(concern, f"a fencing method does not work ({failures})", fix)
     return fails(f"this node cannot be fenced: no fencing method works ({failures})", fix)
 
 
@@ -196,7 +211,7 @@ def dead_man(survey: Survey) -> Check | None:
         return not_known(f"{_DEAD_MAN} is about to be armed")
     message = f"{_DEAD_MAN} is not armed: {survey.dead_man}"
     if _limits_prevent_arming(survey):
-        return warns(message, *_loss_limit_fixes(survey))
+        return warns(decisions.NOT_ARMED, message, *_loss_limit_fixes(survey))
     return fails(
         message,
         here("fix the problem named above; failoverd then arms the dead-man switch"),
@@ -320,6 +335,7 @@ def state_dir(survey: Survey) -> Check | None:
         )
     if own.damaged_journal:
         return warns(
+            decisions.JOURNAL_STILL_WORKS,
             f"failoverd's journal was damaged; the damaged file was moved to {own.damaged_journal}",
             here("check that disk, and delete the file when it is no longer needed"),
         )
@@ -328,7 +344,11 @@ def state_dir(survey: Survey) -> Check | None:
         return passes("failoverd can write its journal")
     message = f"only {size(free)} free in {own.state_dir}, where failoverd writes its journal"
     grow = here("enlarge that file system: once it is full, only a few failovers can be recorded")
-    return fails(message, grow) if free < STATE_DIR_FAIL_BYTES else warns(message, grow)
+    return (
+        fails(message, grow)
+        if free < STATE_DIR_FAIL_BYTES
+        else warns(decisions.JOURNAL_STILL_WORKS, message, grow)
+    )
 
 
 def reload(survey: Survey) -> Check | None:
@@ -336,7 +356,9 @@ def reload(survey: Survey) -> Check | None:
     if not survey.found.own.in_daemon:
         return None
     if survey.found.own.not_in_force:
-        return warns(survey.found.own.not_in_force, here(survey.found.own.reload))
+        return warns(
+            decisions.NOT_RELOADED, survey.found.own.not_in_force, here(survey.found.own.reload)
+        )
     return passes("the current configuration file is loaded")
 
 
@@ -350,10 +372,7 @@ def own_certificates(survey: Survey) -> Check | None:
         survey.found.own.certificates, key=lambda certificate: certificate.ends_at
     )
     checks = [_own_certificate(certificate, survey.at) for certificate in certificates]
-    return min(checks, key=lambda check: _WORST_FIRST.index(check.verdict), default=None)
-
-
-_WORST_FIRST = (Verdict.FAIL, Verdict.WARN, Verdict.PASS)
+    return max(checks, key=lambda check: check.severity, default=None)
 
 
 def _own_certificate(certificate: OwnCertificate, now: WallTime) -> Check:
@@ -361,11 +380,13 @@ def _own_certificate(certificate: OwnCertificate, now: WallTime) -> Check:
         f"ls -l {shell_word(certificate.file)}",
         "replace that certificate file; failoverd needs no restart",
     )
+    is_needed = certificate.is_needed
+    concern = decisions.OWN_CERTIFICATE_EXPIRES if is_needed else decisions.API_CERTIFICATE_EXPIRES
     check = judge_certificate(
-        f"the TLS certificate in {certificate.file}", certificate.ends_at - now, renew
+        concern, f"the TLS certificate in {certificate.file}", certificate.ends_at - now, renew
     )
-    optional = check.verdict is Verdict.FAIL and not certificate.is_needed
-    return warns(check.sentence, renew) if optional else check
+    optional = check.verdict is Verdict.FAIL and not is_needed
+    return warns(concern, check.sentence, renew) if optional else check
 
 
 def leadership(survey: Survey) -> Check | None:
@@ -395,7 +416,9 @@ def leadership(survey: Survey) -> Check | None:
         return fails("no daemon is the leader, so a failed primary would not be replaced", fix)
     if not shared.others:
         return warns(
-            "no other daemon could take over from this one", here("start another failoverd daemon")
+            decisions.ONLY_DAEMON,
+            "no other daemon could take over from this one",
+            here("start another failoverd daemon"),
         )
     if shared.leads:
         return passes(f"this daemon is the leader; {listed(shared.others)} could take over")
@@ -446,6 +469,8 @@ def not_covered(survey: Survey) -> Check | None:
         return not_known("it depends on the keeper, whose state only the daemon knows")
     if unfenced and survey.means.dead_man_off:
         return not_known(f"{_DEAD_MAN} is not armed")
+    is_configured = survey.policy.fences_without_host
+    concern = decisions.COVERAGE_LAPSED if is_configured else decisions.CONFIRMED_BY_HAND
     if unfenced and unfenced[0].by:
         fix = here(
             "list only running standbys in synchronous_standby_names, or raise"
@@ -455,13 +480,14 @@ def not_covered(survey: Survey) -> Check | None:
             fix = _RESTORE_RECEIVERS
         elif not any(survey.view.report(node).is_standby for node in survey.policy.nodes):
             fix = here("bring a standby back")
-        return warns(f"if the primary's host is lost or isolated, {unfenced[0].why}", fix)
-    if survey.host_loss_gap and survey.policy.fences_without_host:
+        return warns(concern, f"if the primary's host is lost or isolated, {unfenced[0].why}", fix)
+    if survey.host_loss_gap and is_configured:
         message = f"if the primary's host is lost or isolated, {survey.host_loss_gap}"
-        return warns(message, *_loss_limit_fixes(survey))
+        return warns(concern, message, *_loss_limit_fixes(survey))
     if unfenced:
         has_limit = survey.policy.max_unseen_writes_s is not None
         return warns(
+            decisions.CONFIRMED_BY_HAND,
             "if the primary's host is lost or isolated, the failover waits until you confirm that"
             " the host is off",
             here(

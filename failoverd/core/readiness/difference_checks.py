@@ -7,14 +7,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 
 from failoverd.core.facts.cluster import NodeName
+from failoverd.core.readiness import decisions
 from failoverd.core.readiness.comparison.difference import (
     ABSENT,
     Comparison,
     Consequence,
     Difference,
 )
+from failoverd.core.readiness.concerns import Concern
 from failoverd.core.readiness.fixes import alter_system, as_root, here
 from failoverd.core.readiness.survey import (
     Check,
@@ -57,7 +60,8 @@ def differences_of(survey: Survey, node: NodeName) -> list[Difference]:
         *_extension_differences(survey, node),
         *(() if comparison is None else comparison.differences),
     ]
-    return sorted(differences, key=lambda item: list(Consequence).index(item.consequence))
+    order = list(Consequence)
+    return sorted(differences, key=lambda item: (order.index(item.consequence), not item.is_hazard))
 
 
 def _shared_memory_differences(survey: Survey, node: NodeName) -> Iterator[Difference]:
@@ -144,6 +148,15 @@ def _set_command(survey: Survey, node: NodeName) -> str:
     return f"failoverd set {' '.join(assignments)}" if assignments else ""
 
 
+def _concern(difference: Difference) -> Concern:
+    general = decisions.HARMFUL_DIFFERENCE if difference.is_hazard else decisions.RISKY_DIFFERENCE
+    return {
+        "equal_settings": decisions.HIGHER_LIMIT,
+        "collations": decisions.OTHER_COLLATIONS,
+        "settings": decisions.AWKWARD_SETTING,
+    }.get(difference.check, general)
+
+
 def report(node: NodeName, differences: Sequence[Difference]) -> Check | None:
     """Return a check result for harmful differences, or None if there are none."""
     if not differences:
@@ -157,7 +170,8 @@ def report(node: NodeName, differences: Sequence[Difference]) -> Check | None:
         f"failoverd diff {shell_word(node)}",
         "this lists all differences, and shows how to accept an intended one",
     )
-    verdict = fails if differences[0].consequence is Consequence.FAILURE else warns
+    is_failure = differences[0].consequence is Consequence.FAILURE
+    verdict = fails if is_failure else partial(warns, _concern(differences[0]))
     # The fixes of `equal_settings` and the like are complete, so that they can be run as a script.
     is_complete = more <= 0 and bool(differences[0].check)
     return verdict(visible("; ".join(sentences)), *fixes, *(() if is_complete else (show,)))

@@ -18,6 +18,8 @@ from failoverd.core.facts.cluster import (
     Outcome,
 )
 from failoverd.core.policy import Mode, Policy, RejoinChoice
+from failoverd.core.readiness import decisions
+from failoverd.core.readiness.concerns import Concern
 from failoverd.core.readiness.fixes import (
     RELOAD,
     Fix,
@@ -79,7 +81,7 @@ def server_tools(survey: Survey, node: NodeName, host: HostReadiness) -> Check |
             continue
         if tool in REJOINING:
             message = f"{message}: this node could not rejoin as a standby after a failover"
-            return warns(message, _install(node, host.major))
+            return warns(decisions.NO_REJOIN_TOOLS, message, _install(node, host.major))
         return fails(message, _install(node, host.major))
     return passes(f"the PostgreSQL {host.major} programs are installed")
 
@@ -139,6 +141,7 @@ def host_utilities(survey: Survey, node: NodeName, host: HostReadiness) -> Check
         )
     if host.syncs_everything:
         return warns(
+            decisions.SLOW_SYNC,
             "the host's `sync` flushes every file system instead of one file, so heavy writes or a"
             " hung mount can delay or abort a failover",
             as_root(node, "sync --version", "put GNU sync 8.24 or later into /usr/local/bin"),
@@ -190,6 +193,7 @@ def epoch_kept(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
         )
     if directory := host.directory_on_spares:
         return warns(
+            decisions.ON_SPARE_FILES,
             f"the disk of {directory} is full: failoverd uses up its spare files there",
             _free_space(node, directory),
         )
@@ -224,6 +228,7 @@ def readable_files(survey: Survey, node: NodeName, host: HostReadiness) -> Check
         return passes("the server can read every top-level entry of its data directory")
     files = " ".join(map(shell_word, host.unreadable))
     return warns(
+        decisions.UNREADABLE_FILES,
         f"the server cannot read {files}: while it is the primary, base backups fail and an old"
         " primary may be unable to rejoin",
         as_root(node, f"chown postgres {files}", "or move those files out of the data directory"),
@@ -246,8 +251,10 @@ def disk_space(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
             f"only {size(room)} free in the data directory, which a start or a promotion writes to",
             grow_data,
         )
-    if free is not None and free < WAL_SPACE_WARN_BYTES:
-        return warns(f"{_LOW_WAL_SPACE.format(size(free))}", grow)
+    # pg_wal grows and shrinks with each checkpoint, which must not make the verdict flap.
+    margin = 1.25 if (decisions.LOW_WAL_SPACE, node) in survey.raised else 1
+    if free is not None and free < WAL_SPACE_WARN_BYTES * margin:
+        return warns(decisions.LOW_WAL_SPACE, f"{_LOW_WAL_SPACE.format(size(free))}", grow)
     primary = None if survey.primary is None else survey.found.servers.get(survey.primary)
     databases_bytes = None if primary is None else primary.databases_bytes
     if (
@@ -257,6 +264,7 @@ def disk_space(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
         and room < databases_bytes
     ):
         return warns(
+            decisions.NO_ROOM_FOR_COPY,
             f"only {size(room)} are free, but the databases take {size(databases_bytes)}: there"
             " would be no room for a new base backup after a failover",
             grow_data,
@@ -286,6 +294,7 @@ def unit_restart(survey: Survey, node: NodeName, host: HostReadiness) -> Check |
         return passes(f"systemd does not restart {host.unit} automatically")
     folder = shell_word(f"/etc/systemd/system/{host.unit.removesuffix('.service')}.service.d")
     return warns(
+        decisions.UNIT_RESTARTS,
         f"{host.unit} has Restart={host.restart}: during a failover, systemd restarts the old"
         " primary read-only, which delays the failover",
         as_root(
@@ -302,6 +311,7 @@ def host_program(_: Survey, node: NodeName, host: HostReadiness) -> Check | None
         return passes("the host program is from this release")
     name = shell_word(node)
     return warns(
+        decisions.OTHER_RELEASE,
         "the host program is from another release: it works, but may lack newer features",
         here(
             "failoverd setup",
@@ -356,6 +366,7 @@ def shared_memory(survey: Survey, node: NodeName, host: HostReadiness) -> Check 
         return passes("PostgreSQL keeps its shared memory when its operating system user logs out")
     owner = host.loses_memory_of
     return warns(
+        decisions.REMOVES_IPC,
         f"systemd removes PostgreSQL's shared memory when {owner}'s last session ends (RemoveIPC),"
         " and PostgreSQL then refuses new connections; failoverd keeps a login open to prevent"
         " this, but only while it is running and connected",
@@ -682,12 +693,14 @@ def sudo(survey: Survey, node: NodeName) -> Check | None:
         )
     if _NEEDS_TERMINAL in host.sudo_error:
         return warns(
+            decisions.NO_SYSTEMCTL,
             f"sudo requires a terminal (requiretty), so {host.user} cannot stop {host.unit} with"
             " systemctl and failoverd would have to kill its processes",
             allow_sudo_without_terminal(node, host.user),
         )
     if host.sudo is False:
         return warns(
+            decisions.NO_SYSTEMCTL,
             f"{host.user} cannot stop {host.unit} with systemctl, so failoverd would have to kill"
             " its processes",
             allow_systemctl(node, host.user, host.unit),
@@ -786,6 +799,7 @@ def node_address(survey: Survey, node: NodeName, server: ServerReadiness) -> Che
     host = survey.found.hosts.get(node)
     if host is not None and host.address_secondary:
         return warns(
+            decisions.SECONDARY_ADDRESS,
             f"{configured.host} is a secondary address of its host, so it may be a virtual IP that"
             " can move to another host",
             here(f"set the host of {node} to that host's main address"),
@@ -807,6 +821,7 @@ def login_shell(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     if host.login_s <= SLOW_LOGIN_S:
         return passes(f"a command over SSH takes {took}")
     return warns(
+        decisions.SLOW_LOGIN,
         f"the network and login shell add {took} to every step of a failover",
         as_root(
             node,
@@ -823,6 +838,7 @@ def clock(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
         return passes("the host's clock agrees with failoverd's")
     direction = "ahead of" if host.clock_ahead_s > 0 else "behind"
     return warns(
+        decisions.CLOCK_SKEW,
         f"the host's clock is {span(abs(host.clock_ahead_s))} {direction} failoverd's: log"
         " timestamps will not match",
         as_root(node, "timedatectl set-ntp true"),
@@ -838,17 +854,20 @@ def certificate(survey: Survey, node: NodeName, server: ServerReadiness) -> Chec
         return None
     fix = as_postgres(node, psql(RELOAD), "after renewing ssl_cert_file")
     return judge_certificate(
-        "the server's TLS certificate", server.certificate_ends_at - survey.at, fix
+        decisions.CERTIFICATE_EXPIRES,
+        "the server's TLS certificate",
+        server.certificate_ends_at - survey.at,
+        fix,
     )
 
 
-def judge_certificate(subject: str, left_s: float, fix: Fix) -> Check:
+def judge_certificate(concern: Concern, subject: str, left_s: float, fix: Fix) -> Check:
     if left_s > CERTIFICATE_WARN_S:
         return passes(f"{subject} is valid for {span(left_s)}")
     if left_s <= 0:
         return fails(f"{subject} has expired", fix)
     message = f"{subject} expires in {span(left_s)}"
-    return warns(message, fix) if left_s > CERTIFICATE_FAIL_S else fails(message, fix)
+    return warns(concern, message, fix) if left_s > CERTIFICATE_FAIL_S else fails(message, fix)
 
 
 REACH_ROWS: tuple[Row, ...] = (

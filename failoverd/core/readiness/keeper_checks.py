@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.keeper import KeeperReport, KeeperState, is_keeper
 from failoverd.core.facts.keeper_text import SET_ASIDE_FIX, keeper_state_text, set_aside_text
+from failoverd.core.readiness import decisions
 from failoverd.core.readiness.fixes import alter_system, here
 from failoverd.core.readiness.server_checks import enough_wal_senders
 from failoverd.core.readiness.survey import (
@@ -14,12 +16,13 @@ from failoverd.core.readiness.survey import (
     OfCluster,
     Row,
     Survey,
+    combined,
     fails,
     not_known,
     passes,
     warns,
 )
-from failoverd.text import listed, size, span, visible
+from failoverd.text import listed, size, span
 
 SLOW_FLUSH_S = 0.1
 LEAST_ROOM_S = 300.0
@@ -40,10 +43,8 @@ def keeper(survey: Survey) -> Check | None:
         *_placement_problems(survey),
         *(problem for node in _promotable(survey) for problem in _node_problems(survey, node)),
     ]
-    if problems:
-        verdict = fails if any(problem.failed for problem in problems) else warns
-        fixes = dict.fromkeys(fix for problem in problems for fix in problem.fixes)
-        return verdict(visible("; ".join(problem.sentence for problem in problems)), *fixes)
+    if result := combined(problems):
+        return result
     if report is None:
         return not_known("only a running daemon knows the keeper's state")
     if report.state is not KeeperState.STREAMING:
@@ -84,9 +85,11 @@ def _own_problems(survey: Survey, report: KeeperReport) -> Iterator[Check]:
                 "free space on the keeper's disk; if that is not full, raise keeper.max_size"
             )
             room = f"room for only {_room_text(report, rate, 'average')}"
-            yield warns(f"the keeper has {room if report.room_bytes else 'no space'}", fix)
+            concern = decisions.KEEPER_DOWN if report.lacks_room else decisions.KEEPER_LIMITED
+            yield warns(concern, f"the keeper has {room if report.room_bytes else 'no space'}", fix)
         if report.flush_s > SLOW_FLUSH_S:
             yield warns(
+                decisions.KEEPER_LIMITED,
                 f"the keeper takes {report.flush_s * 1000:.0f} ms to flush, as does every commit"
                 " while the standby is away",
                 here("give the keeper's directory a faster disk of its own (docs/keeper.md)"),
@@ -94,9 +97,10 @@ def _own_problems(survey: Survey, report: KeeperReport) -> Iterator[Check]:
     elif survey.keeper_fix:
         is_connecting = report.state is KeeperState.CONNECTING
         if not is_connecting or survey.view.server(survey.primary) is not None:
-            yield warns(keeper_state_text(report), here(survey.keeper_fix))
+            yield warns(decisions.KEEPER_DOWN, keeper_state_text(report), here(survey.keeper_fix))
     if report.lacks_service:
         yield warns(
+            decisions.KEEPER_LIMITED,
             "the keeper would stop with the daemon: failoverd-keeper.service does not run it",
             here(
                 "systemctl start failoverd-keeper && systemctl restart failoverd",
@@ -106,12 +110,19 @@ def _own_problems(survey: Survey, report: KeeperReport) -> Iterator[Check]:
     if report.set_aside:
         is_given_up = survey.given_up_wal.issuperset(report.set_aside)
         fix = here(_GIVEN_UP_FIX if is_given_up else SET_ASIDE_FIX)
-        yield warns(set_aside_text(report.set_aside), fix)
+        yield warns(decisions.KEEPER_DOWN, set_aside_text(report.set_aside), fix)
+
+
+def _is_local(host: str) -> bool:
+    return host in ("localhost", "::1") or host.startswith(("127.", "/"))
 
 
 def _placement_problems(survey: Survey) -> Iterator[Check]:
     """Warn if the keeper connects from a node's address, or over the primary's loopback."""
     primary = survey.view.server(survey.primary)
+    # If all nodes share this host, as in the demo, no placement could survive its loss.
+    is_one_host = all(_is_local(node.host) for node in survey.policy.nodes.values())
+    concern = decisions.ALL_ON_ONE_HOST if is_one_host else decisions.KEEPER_ON_NODE
     for sender in () if primary is None else primary.senders:
         address = sender.client_address.partition("/")[0]
         nodes = (name for name, node in survey.policy.nodes.items() if node.host == address)
@@ -119,6 +130,7 @@ def _placement_problems(survey: Survey) -> Iterator[Check]:
         if node is not None and is_keeper(sender.application_name):
             loses = "can lose commits" if node == survey.primary else "leaves no receiver"
             yield warns(
+                concern,
                 f"the keeper runs on the host of {node}, so losing that host {loses}",
                 here("run failoverd on a host that is not a database host"),
             )
@@ -134,7 +146,7 @@ def _node_problems(survey: Survey, node: NodeName) -> Iterator[Check]:
         policy.synchronous_strict and len(_promotable(survey)) - 2 < policy.synchronous_count
     )
     would_hang = is_needed and node != survey.primary
-    verdict = fails if would_hang else warns
+    verdict = fails if would_hang else partial(warns, decisions.KEEPER_UNUSABLE)
     result = f", so commits would hang after a failover to {node}" if would_hang else ""
     if refusal := survey.found.keeper_logins.get(node):
         fix = here("failoverd setup --keeper", "this adds the keeper's login to pg_hba.conf")
@@ -147,6 +159,7 @@ def _node_problems(survey: Survey, node: NodeName) -> Iterator[Check]:
         )
     if server.settings.get("synchronous_commit") == "remote_apply":
         yield warns(
+            decisions.KEEPER_UNUSABLE,
             f"synchronous_commit is remote_apply on {node}, and the keeper cannot acknowledge"
             " such commits",
             alter_system(node, "synchronous_commit", "on"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from failoverd.core.facts.addresses import is_name
 from failoverd.core.facts.cluster import NodeName
+from failoverd.core.readiness import decisions
 from failoverd.core.readiness.fixes import here
 from failoverd.core.readiness.survey import Check, OfNode, Row, Survey, fails, passes, warns
 from failoverd.text import shell_word
@@ -22,7 +23,11 @@ def host_name(survey: Survey, node: NodeName) -> Check | None:
         "repair the name service or add the name to /etc/hosts, until this prints its address",
     )
     if name.address:
-        return warns(f"{problem}, so failoverd uses its last known address {name.address}", fix)
+        return warns(
+            decisions.LAST_KNOWN_ADDRESS,
+            f"{problem}, so failoverd uses its last known address {name.address}",
+            fix,
+        )
     return fails(f"{problem}, so failoverd cannot connect to this node", fix)
 
 

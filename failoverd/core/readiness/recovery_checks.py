@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from failoverd.core.facts.cluster import NodeName
+from failoverd.core.readiness import decisions
 from failoverd.core.readiness.fixes import as_root, here
 from failoverd.core.readiness.survey import (
     Check,
@@ -37,12 +38,15 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
         problem = "the watcher's unit is not running, or would not be started again"
         if not gate.is_current:
             problem = "the start gate or the host program is from an older release"
+        concern = decisions.GATE_INCOMPLETE if gate.is_current else decisions.NO_GATE
         return warns(
+            concern,
             f"{problem}, so as the primary this node may be unable to start without failoverd",
             here(INSTALL_GATE, "this restarts no server"),
         )
     if gate.is_attached and gate.lacks_shutdown_unit:
         return warns(
+            decisions.GATE_INCOMPLETE,
             "the unit that announces a shutdown is missing, so a reboot of this host counts as a"
             " failure",
             here(INSTALL_GATE, "this restarts no server"),
@@ -55,6 +59,7 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
     )
     if gate == GateStatus():
         return warns(
+            decisions.NO_GATE,
             "the host program is too old to restart the server or to"
             f" keep it from starting: {_RISK}",
             install,
@@ -68,14 +73,14 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
             " root's home"
         )
         state_dir = here("postgres: {host_state_dir: /var/lib/postgresql/.failoverd}", note)
-        return warns(message, state_dir, install)
+        return warns(decisions.NO_GATE, message, state_dir, install)
     if gate.state != "none" and (arguments.get("start_command") or not host.unit):
         note = (
             "this prints a line to add to your start script; the check passes once that script has"
             " started the server"
         )
-        return warns(message, here(INSTALL_GATE, note))
-    return warns(message, install)
+        return warns(decisions.NO_GATE, message, here(INSTALL_GATE, note))
+    return warns(decisions.NO_GATE, message, install)
 
 
 def logind(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
@@ -87,6 +92,7 @@ def logind(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     user, folder = host.kills_processes_of, "/etc/systemd/logind.conf.d"
     setting = shell_word(f"KillExcludeUsers=root {user}")
     return warns(
+        decisions.KILLS_AT_LOGOUT,
         f"logind kills the processes of {user} at logout (KillUserProcesses), so the dead-man"
         " switch cannot be armed on this node",
         as_root(
@@ -118,6 +124,7 @@ def fence_agent(survey: Survey) -> Check | None:
     for agent in agents:
         if agent in MISREPORTED_AS_OFF:
             return warns(
+                decisions.MISREPORTING_AGENT,
                 f"{agent} reports {MISREPORTED_AS_OFF[agent]} as off: if such a machine resumes,"
                 " the replaced primary on it accepts writes again. The start gate cannot prevent"
                 " that, because it runs only when PostgreSQL starts",

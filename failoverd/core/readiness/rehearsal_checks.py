@@ -9,6 +9,8 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.sync_guarantee import parse_setting
+from failoverd.core.readiness import decisions
+from failoverd.core.readiness.concerns import Concern
 from failoverd.core.readiness.fixes import (
     Fix,
     add_access_rule,
@@ -67,7 +69,11 @@ def settings_writable(survey: Survey, node: NodeName) -> Check | None:
         return passes("failoverd can change the server's postgresql.auto.conf")
     message, fix = _write_problem(node, rehearsal, rehearsal.write_obstacle)
     if node == survey.primary:
-        return warns(f"{message}: after a failover this node could not rejoin as a standby", fix)
+        return warns(
+            decisions.SETTINGS_UNWRITABLE,
+            f"{message}: after a failover this node could not rejoin as a standby",
+            fix,
+        )
     return fails(
         f"{message}: this node could be neither promoted nor pointed at a new primary", fix
     )
@@ -138,7 +144,8 @@ def server_start(survey: Survey, node: NodeName) -> Check | None:
         write = f"printf '[Service]\\nTimeoutStartSec=0\\n' > {folder}/failoverd-timeout.conf"
         fixes.append(as_root(node, f"mkdir -p {folder}; {write}; systemctl daemon-reload"))
     if problems:
-        return warns("; ".join(problems), *fixes)
+        concern = decisions.WOULD_NOT_START if rehearsal.start_problems else decisions.START_TIMEOUT
+        return warns(concern, "; ".join(problems), *fixes)
     if not rehearsal.start_tried:
         return not_known("a trial start of the postmaster gave no result")
     return passes("a trial start with the server's current files found no problem")
@@ -175,7 +182,14 @@ def replication_login(survey: Survey, node: NodeName) -> Check | None:
         return passes(f"{message} (in maintenance)")
     if hanging:
         return fails(f"{message}; commits on {listed(hanging)} would then hang", *fixes)
-    return warns(message, *fixes)
+    return warns(_concern(survey, node, failed), message, *fixes)
+
+
+def _concern(survey: Survey, node: NodeName, failed: Sequence[LoginTrial]) -> Concern:
+    if any(trial.purpose is LoginPurpose.RECONNECT for trial in failed):
+        return decisions.CANNOT_RECONNECT
+    can_follow = all(_can_follow(survey, node, trial.server) for trial in failed)
+    return decisions.FOLLOWS_AS_ROLE if can_follow else decisions.CANNOT_FOLLOW
 
 
 def _consequence(survey: Survey, node: NodeName, trial: LoginTrial) -> str:
@@ -246,6 +260,7 @@ def rejoin_login(survey: Survey, node: NodeName) -> Check | None:
     if not failed and (tls := dict(survey.found.rehearsals[node].stricter_tls)):
         keys = listed(f"`{name}: {value}`" for name, value in tls.items())
         return warns(
+            decisions.LESSER_REJOIN,
             f"this standby replicates with sslmode={tls['sslmode']}, but a node that rejoins would"
             " verify less",
             here("failoverd reload", f"first set {keys} in the `replication` section"),
@@ -270,7 +285,9 @@ def rejoin_login(survey: Survey, node: NodeName) -> Check | None:
         " could not rejoin as a standby after a change of roles"
         for (purpose, user, error), names in groups.items()
     )
-    return warns("; ".join(problems), *_fixes(survey, node, failed))
+    can_stream = all(trial.purpose is LoginPurpose.REWIND for trial in failed)
+    concern = decisions.LESSER_REJOIN if can_stream else decisions.CANNOT_REJOIN
+    return warns(concern, "; ".join(problems), *_fixes(survey, node, failed))
 
 
 def _trials(survey: Survey, node: NodeName, *purposes: LoginPurpose) -> list[LoginTrial] | Check:
@@ -299,6 +316,8 @@ def _is_needed(survey: Survey, node: NodeName, trial: LoginTrial) -> bool:
     server = _server_of(survey, node, trial)
     if server is None or server not in survey.found.servers or server in survey.fenced:
         return False
+    if trial.outcome is LoginOutcome.UNREACHABLE and survey.view.server(server) is None:
+        return False  # That server has stopped since its own readiness probe.
     if trial.purpose is LoginPurpose.RECONNECT:
         return True
     if server == survey.primary:

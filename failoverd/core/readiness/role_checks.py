@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
 from failoverd.core.facts.cluster import NodeName
+from failoverd.core.readiness import decisions
 from failoverd.core.readiness.fixes import as_postgres, as_root, psql
 from failoverd.core.readiness.rehearsal_checks import TOO_OLD, rehearsal_of, would_hang_without
 from failoverd.core.readiness.rehearsal_results import RoleFacts
@@ -13,11 +15,12 @@ from failoverd.core.readiness.survey import (
     OfNode,
     Row,
     Survey,
+    combined,
     fails,
     passes,
     warns,
 )
-from failoverd.text import listed, shell_word, visible
+from failoverd.text import listed, shell_word
 
 _STOPS = "stop replaying WAL at that target"
 DORMANT_SETTINGS = {
@@ -47,11 +50,9 @@ def other_role(survey: Survey, node: NodeName) -> Check | None:
         *_signal_problems(survey, node, rehearsal.role, directory, is_standby=is_standby),
         *_setting_problems(survey, node, rehearsal.role),
     ]
-    if not problems:
-        return passes("this node's settings and files would also work in the other role")
-    verdict = fails if any(problem.failed for problem in problems) else warns
-    fixes = (fix for problem in problems for fix in problem.fixes)
-    return verdict(visible("; ".join(problem.sentence for problem in problems)), *fixes)
+    return combined(problems) or passes(
+        "this node's settings and files would also work in the other role"
+    )
 
 
 def _directory_problems(
@@ -60,6 +61,7 @@ def _directory_problems(
     for path in role.volatile_directories:
         rule = shell_word(f"d {path} 2775 postgres postgres")
         yield warns(
+            decisions.BREAKS_AT_RESTART,
             f"nothing creates the socket directory {path} at boot, so the server would not start",
             as_root(node, f"echo {rule} >> /etc/tmpfiles.d/postgresql-sockets.conf"),
         )
@@ -67,7 +69,7 @@ def _directory_problems(
         return
     paths = " ".join(map(shell_word, role.unusable_directories))
     effect = "a promotion or a restart" if is_standby else "a restart"
-    yield (fails if is_standby else warns)(
+    yield (fails if is_standby else partial(warns, decisions.BREAKS_AT_RESTART))(
         f"the server cannot write to {listed(role.unusable_directories)}: {effect} could fail",
         as_root(
             node,
@@ -83,12 +85,14 @@ def _signal_problems(
     # The node may have been promoted during its rehearsal.
     if is_standby and not role.signal_files and not survey.view.report(node).writable:
         yield warns(
+            decisions.BREAKS_AT_RESTART,
             "standby.signal is missing: after a restart this standby would be a second primary",
             as_postgres(node, f"touch {shell_word(f'{data_dir}/standby.signal')}"),
         )
     if not is_standby and node == survey.primary and not survey.view.report(node).has_our_guard:
         for name in role.signal_files:
             yield warns(
+                decisions.BREAKS_AT_RESTART,
                 f"{name} exists: after a restart this primary would go into recovery",
                 as_postgres(node, f"rm {shell_word(f'{data_dir}/{name}')}"),
             )
@@ -111,6 +115,7 @@ def _setting_problems(survey: Survey, node: NodeName, role: RoleFacts) -> Iterat
         hanging = would_hang_without(survey, node) if is_standby and name != "hot_standby" else []
         hang = f", and commits would hang after a failover to {listed(hanging)}" if hanging else ""
         yield warns(
+            decisions.BREAKS_AT_RESTART,
             f"{name} is {value}: {when} this node would {effect}{hang}",
             as_postgres(node, psql(f"alter system set {name} = '{harmless}'")),
         )

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import replace
 
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.policy import Policy
+from failoverd.core.readiness import decisions
+from failoverd.core.readiness.concerns import Concern
 from failoverd.core.readiness.difference_checks import harmful_differences, report
-from failoverd.core.readiness.fixes import RELOAD, Fix, alter_system, as_postgres, here, psql
+from failoverd.core.readiness.fixes import RELOAD, alter_system, as_postgres, here, psql
 from failoverd.core.readiness.rehearsal_checks import TOO_OLD, rehearsal_of
 from failoverd.core.readiness.survey import (
     Check,
@@ -17,7 +18,7 @@ from failoverd.core.readiness.survey import (
     Row,
     ServerReadiness,
     Survey,
-    degrades,
+    combined,
     fails,
     passes,
     warns,
@@ -74,7 +75,11 @@ def privileges(survey: Survey, node: NodeName, server: ServerReadiness) -> Check
     fix = as_postgres(primary, psql(granted), "run this in the database named by sql.database")
     if "pg_monitor" in missing:
         return fails(f"failoverd's role lacks {lacking}", fix)
-    return warns(f"failoverd's role lacks {lacking}, so it falls back to SSH, which is slower", fix)
+    return warns(
+        decisions.FALLS_BACK_TO_SSH,
+        f"failoverd's role lacks {lacking}, so it falls back to SSH, which is slower",
+        fix,
+    )
 
 
 def rewind(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
@@ -87,11 +92,14 @@ def rewind(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | N
         return None
     if values.get("full_page_writes") == "off":
         return warns(
+            decisions.NO_REWIND,
             "full_page_writes is off: after a failover this node would need a new base backup",
-                     alter_system(node, "full_page_writes", "on"))  # fmt: skip
+            alter_system(node, "full_page_writes", "on"),
+        )
     if "on" in (values["wal_log_hints"], values.get("data_checksums")):
         return passes("after a failover this node could rejoin with pg_rewind")
     return warns(
+        decisions.NO_REWIND,
         "wal_log_hints and data checksums are both off: after a failover this node would need a"
         " new base backup",
         here("failoverd set wal_log_hints=on", "this offers a rolling restart"),
@@ -118,11 +126,13 @@ def max_wal_senders(survey: Survey, node: NodeName, server: ServerReadiness) -> 
         )
     if senders < enough:
         return warns(
+            decisions.FEW_WAL_SENDERS,
             f"max_wal_senders is {senders}: too few WAL senders would be left for a base backup",
             alter_system(node, "max_wal_senders", str(enough), restart=True),
         )
     if slots < others:
         return warns(
+            decisions.FEW_WAL_SENDERS,
             f"max_replication_slots is {slots}: as the primary this node could not keep the WAL"
             f" that {others} standbys need",
             alter_system(node, "max_replication_slots", str(enough), restart=True),
@@ -138,18 +148,24 @@ def hot_standby(survey: Survey, node: NodeName, server: ServerReadiness) -> Chec
         return passes("as a standby this node accepts queries")
     fix = alter_system(node, "hot_standby", "on", restart=True)
     return warns(
-        "hot_standby is off: as a standby this node refuses queries and is never promoted", fix
+        decisions.NO_HOT_STANDBY,
+        "hot_standby is off: as a standby this node refuses queries and is never promoted",
+        fix,
     )
 
 
 def durability(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """Neither `fsync` nor `synchronous_commit` is off."""
-    for setting, risk in (
-        ("fsync", "a host crash may corrupt the data directory"),
-        ("synchronous_commit", "commits are acknowledged before they are on disk"),
+    for setting, concern, risk in (
+        ("fsync", decisions.NO_FSYNC, "a host crash may corrupt the data directory"),
+        (
+            "synchronous_commit",
+            decisions.UNFLUSHED_COMMITS,
+            "commits are acknowledged before they are on disk",
+        ),
     ):
         if server.settings.get(setting) == "off":
-            return warns(f"{setting} is off: {risk}", alter_system(node, setting, "on"))
+            return warns(concern, f"{setting} is off: {risk}", alter_system(node, setting, "on"))
     return passes("commits are on disk before they are acknowledged")
 
 
@@ -169,19 +185,19 @@ def restore_command(survey: Survey, node: NodeName, server: ServerReadiness) -> 
     tried = survey.found.rehearsals.get(node) if node == survey.primary else host
     exit_status = None if tried is None else tried.restore_command_ends
     if exit_status is not None and exit_status > LAST_HARMLESS_STATUS:
-        verdict, effect = fails, "the standby would shut down as soon as it loses its primary"
-        if node == survey.primary:
-            verdict, effect = warns, "this node could not start as a standby"
-        return verdict(
-            f"this node's restore_command cannot run (exit status {exit_status}): {effect}",
-            as_postgres(
-                node,
-                psql("alter system reset restore_command", RELOAD),
-                "or make restore_command exit with status 1 if the file is not in the archive",
-            ),
+        problem = f"this node's restore_command cannot run (exit status {exit_status})"
+        fix = as_postgres(
+            node,
+            psql("alter system reset restore_command", RELOAD),
+            "or make restore_command exit with status 1 if the file is not in the archive",
         )
+        if node == survey.primary:
+            message = f"{problem}: this node could not start as a standby"
+            return warns(decisions.RESTORE_COMMAND_ABORTS, message, fix)
+        return fails(f"{problem}: the standby would shut down as soon as it loses its primary", fix)
     if exit_status == TIMED_OUT_STATUS:
         return warns(
+            decisions.SLOW_ARCHIVE,
             "this node's restore_command did not answer within 3 s: a change of roles would take"
             " longer, and could restart this node and miss WAL or timelines in the archive",
             as_postgres(node, psql("show restore_command"), "make this command answer promptly"),
@@ -189,6 +205,7 @@ def restore_command(survey: Survey, node: NodeName, server: ServerReadiness) -> 
     primary = survey.view.server(survey.primary)
     if tried and primary and (tried.archive_timeline or 0) > primary.timeline:
         return warns(
+            decisions.LATER_TIMELINE,
             f"this node's restore_command finds timeline {tried.archive_timeline}, but the primary"
             f" is on timeline {primary.timeline}: a restore or a restarted standby would try to"
             " follow the wrong one",
@@ -199,12 +216,14 @@ def restore_command(survey: Survey, node: NodeName, server: ServerReadiness) -> 
             continue
         if _names_host(server.restore_command, other.host):
             return warns(
+                decisions.ARCHIVE_ON_NODE,
                 f"this node's restore_command fetches from {name}: if that host is lost, so is the"
                 " archive",
                 here(f"keep the archive on another host, and change restore_command of {node}"),
             )
     if _ENDS_WITH_SSH.search(server.restore_command):
         return warns(
+            decisions.RESTORE_COMMAND_ABORTS,
             "this node's restore_command uses SSH, which exits with status 255 if the archive is"
             " unreachable: a standby would then shut down as soon as it loses its primary",
             as_postgres(node, psql("show restore_command"), "append `|| exit 1` to this command"),
@@ -240,17 +259,21 @@ def archiver(survey: Survey, node: NodeName, server: ServerReadiness) -> Check |
     waiting = 0 if host is None else host.unarchived
     fix = as_postgres(node, psql("select * from pg_stat_archiver"), "also check the server log")
     if server.archiving_fails:
-        return degrades(
+        return warns(
+            decisions.NOT_ARCHIVING,
             f"{server.archiving_fails} could not be archived: WAL is accumulating, and {waiting}"
             " files would be missing from the archive if this node's host were lost",
             fix,
         )
     if waiting > MANY_FILES:
-        return degrades(
-            f"{waiting} WAL files are waiting to be archived, which delays a switchover", fix
+        return warns(
+            decisions.NOT_ARCHIVING,
+            f"{waiting} WAL files are waiting to be archived, which delays a switchover",
+            fix,
         )
     if host is not None and host.is_archiver_late:
-        return degrades(
+        return warns(
+            decisions.NOT_ARCHIVING,
             "a WAL file has waited over 2 minutes for archive_command, which delays a switchover",
             fix,
         )
@@ -268,6 +291,7 @@ def _archiver_of_standby(survey: Survey, node: NodeName) -> Check | None:
     if not rehearsal.archive_problem:
         return passes("no problem was found with this standby's archive_command")
     return warns(
+        decisions.COULD_NOT_ARCHIVE,
         f"as the primary this node could not archive WAL: {visible(rehearsal.archive_problem)}",
         as_postgres(node, psql("show archive_command"), "make this command work on that host"),
     )
@@ -287,6 +311,7 @@ def long_readers(survey: Survey, node: NodeName, server: ServerReadiness) -> Che
         else "then terminate it"
     )
     return warns(
+        decisions.LONG_READER,
         f"{session} has been running a query for {span(reader.seconds)}: a failover to this node"
         f" may have to wait for it, {outcome}",
         as_postgres(node, psql(f"select pg_terminate_backend({reader.pid})")),
@@ -308,6 +333,7 @@ def other_failoverd(survey: Survey, node: NodeName, server: ServerReadiness) -> 
         )
     if not survey.found.own.in_daemon:
         return warns(
+            decisions.WITHOUT_DAEMON,
             f"failoverd monitors this node from {where}, but these checks ran without that daemon",
             here("failoverd status", "run this on that host"),
         )
@@ -347,28 +373,29 @@ those that a decision depends on are read by every probe. No other setting of Po
 matters.
 """
 
+_HAZARDOUS = ("wal_receiver_status_interval", "wal_receiver_timeout", "wal_sender_timeout",
+              "archive_cleanup_command")  # fmt: skip
+
+
+def concern_of_setting(name: str) -> Concern:
+    return decisions.HARMFUL_SETTING if name in _HAZARDOUS else decisions.AWKWARD_SETTING
+
 
 def settings(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """The server has no [setting that harms a failover](#settings-that-harm-a-failover).
 
     Its `wal_level` is at least the primary's, and it preloads the same libraries.
     """
-    problems: list[str] = []
-    fixes: list[Fix] = []
+    unlike = report(node, harmful_differences(survey, node, "settings"))
+    problems = [] if unlike is None else [unlike]
     for name, harm, harmful, better in SETTINGS:
         value = server.settings.get(name)
         if value and harmful in (SET, f"`{value}`"):
             shown = SET if harmful == SET else value  # A command may contain a secret.
-            problems.append(f"{name} is {shown}: {harm}")
-            fixes.append(alter_system(node, name, better))
-    unlike = report(node, harmful_differences(survey, node, "settings"))
-    if unlike is not None:
-        sentence = "; ".join([unlike.sentence, *problems])
-        return replace(unlike, sentence=sentence, fixes=(*unlike.fixes, *fixes))
-    return (
-        warns("; ".join(problems), *fixes)
-        if problems
-        else passes("no PostgreSQL setting is known to interfere with a failover")
+            fix = alter_system(node, name, better)
+            problems.append(warns(concern_of_setting(name), f"{name} is {shown}: {harm}", fix))
+    return combined(problems) or passes(
+        "no PostgreSQL setting is known to interfere with a failover"
     )
 
 

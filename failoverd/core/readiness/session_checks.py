@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from failoverd.core.facts.cluster import NodeName, SyncBypass
+from failoverd.core.readiness import decisions
 from failoverd.core.readiness.comparison.difference import is_accepted
 from failoverd.core.readiness.fixes import RELOAD, Fix, as_postgres, here, psql
-from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, degrades, passes, warns
+from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, passes, warns
 from failoverd.text import listed, sql_identifier, they, visible
 
 
@@ -26,8 +27,8 @@ def synchronous_commit(survey: Survey) -> Check | None:
     fixes = [_bypass_fix(primary, bypass) for bypass in bypasses]
     keys = [_key("synchronous_commit", bypass.role, bypass.database) for bypass in bypasses]
     if keys := [key for key in keys if not is_accepted(key, survey.accepted_differences)]:
-        return degrades(visible(sentence), *fixes, _acceptance(keys))
-    return warns(visible(sentence), *fixes)
+        return warns(decisions.BYPASSES_SYNC, visible(sentence), *fixes, _acceptance(keys))
+    return warns(decisions.ACCEPTED_BYPASS, visible(sentence), *fixes)
 
 
 def writable_databases(survey: Survey) -> Check | None:
@@ -41,7 +42,8 @@ def writable_databases(survey: Survey) -> Check | None:
         return passes("no database is unexpectedly read-only")
     resets = (_reset("default_transaction_read_only", "", name) for name in names)
     statements = psql("set default_transaction_read_only = off", *resets)
-    return degrades(
+    return warns(
+        decisions.READ_ONLY_DATABASE,
         visible(f"the database{'s' * (len(names) > 1)} {they(names, 'is', 'are')} set read-only"),
         as_postgres(primary, statements, "then reconnect the applications"),
         _acceptance([keys[name] for name in names]),

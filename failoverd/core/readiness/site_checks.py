@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from failoverd.core.readiness import decisions
 from failoverd.core.readiness.fixes import here
 from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, not_known, passes, warns
 
@@ -18,7 +19,11 @@ def sites(survey: Survey) -> Check | None:
     text = " ".join(loss.sentence for loss in survey.site_losses)
     if all(loss.is_survived for loss in survey.site_losses if loss.site != home):
         return replace(passes(text), is_note=True)
-    return warns(text, here("run failoverd and its keeper in a third site (docs/sites.md)"))
+    return warns(
+        decisions.SITE_NOT_SURVIVED,
+        text,
+        here("run failoverd and its keeper in a third site (docs/sites.md)"),
+    )
 
 
 ROWS: tuple[Row, ...] = (OfCluster(sites),)

@@ -17,6 +17,7 @@ from failoverd.core.facts.logical_slots import (
     logical,
 )
 from failoverd.core.policy import Policy
+from failoverd.core.readiness import decisions
 from failoverd.core.readiness.comparison.description import Resource
 from failoverd.core.readiness.comparison.difference import ABSENT
 from failoverd.core.readiness.comparison.setting_rules import library_name
@@ -27,7 +28,6 @@ from failoverd.core.readiness.survey import (
     OfNode,
     Row,
     Survey,
-    degrades,
     passes,
     warns,
 )
@@ -244,9 +244,9 @@ def slot_survival(survey: Survey, node: NodeName) -> Check | None:
         return None
     sentence = "; ".join(f"the slot {slot.name} {slot.summary}" for slot in slots)
     fixes = dict.fromkeys(fix for slot in slots for fix in slot.fixes)
-    if survey.policy.keeps_slots and any(slot.is_unprotected for slot in slots):
-        return degrades(sentence, *fixes)
-    return warns(sentence, *fixes) if fixes else passes(sentence)
+    if any(slot.is_unprotected for slot in slots):
+        return warns(decisions.SLOT_WOULD_BE_LOST, sentence, *fixes)
+    return warns(decisions.SLOT_PARTLY_KEPT, sentence, *fixes) if fixes else passes(sentence)
 
 
 ROWS: tuple[Row, ...] = (OfNode(slot_survival),)

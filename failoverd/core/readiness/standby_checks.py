@@ -15,6 +15,7 @@ from failoverd.core.diagnosis.stranded import why_slot_is_gone, why_wal_is_gone
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, ServerFacts, slot_name
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.failover.loss_estimate import wal_loss
+from failoverd.core.readiness import decisions
 from failoverd.core.readiness.fixes import RELOAD, Fix, alter_system, as_postgres, here, psql
 from failoverd.core.readiness.rehearsal_checks import would_hang_without
 from failoverd.core.readiness.survey import (
@@ -60,7 +61,11 @@ def streaming(survey: Survey, node: NodeName) -> Check | None:
         return not_known("failoverd's role lacks pg_monitor")
     if finding := condition.value.finding:
         sentence, fix = finding.sentence.format(upstream=upstream), _fix(finding, node, upstream)
-        result = fails(sentence, fix) if finding.is_failure else warns(sentence, fix)
+        result = (
+            fails(sentence, fix)
+            if finding.is_failure
+            else warns(decisions.REPLAY_PAUSED, sentence, fix)
+        )
     elif condition.value.has_stream:
         result = passes(f"this standby streams from {upstream}")
     else:
@@ -191,7 +196,7 @@ def lag(survey: Survey, node: NodeName) -> Check | None:
         condition = (
             "this standby can be promoted only if that WAL can be read from the primary's disk"
         )
-        return warns(f"{message}: {condition}", fix)
+        return warns(decisions.LAGGING, f"{message}: {condition}", fix)
     return fails(f"{message}, so this standby would not be promoted", fix)
 
 
@@ -231,6 +236,7 @@ def _own_slot(survey: Survey, node: NodeName, server: ServerReadiness) -> Check 
         )
     if slot.wal_status == "unreserved":
         return warns(
+            decisions.LOSING_WAL,
             f"{primary} is about to remove WAL that this standby still needs (slot {name})",
             alter_system(
                 primary,
@@ -256,6 +262,7 @@ def _without_slot(
         )
     slot = slot_name(node)
     return warns(
+        decisions.NO_WAL_KEPT,
         "this standby has no replication slot and wal_keep_size is 0: after a disconnect it may"
         " not catch up",
         as_postgres(primary, psql(_create_slot(slot))),
@@ -290,11 +297,15 @@ def _unused_slots(survey: Survey, node: NodeName, readiness: ServerReadiness) ->
     ]
     if not unused:
         return passes("no unused replication slot is filling this node's disk")
-    slot = unused[0]
+    awaited = {survey.memory.slot_of(name) for name in survey.memory.maintenance}
+    filling = [s for s in unused if (s.retained_bytes or 0) > limit_bytes and s.name not in awaited]
+    concern = decisions.SLOT_FILLS_DISK if filling else decisions.IDLE_SLOT
+    slot = (filling or unused)[0]
     vacuum = (
         f", and holds back vacuum by {held[slot.name]} transactions" if slot.name in held else ""
     )
     return warns(
+        concern,
         f"this node's replication slot {slot.name} is unused and retains"
         f" {size(slot.retained_bytes or 0)} of WAL{vacuum}",
         as_postgres(
@@ -320,7 +331,10 @@ def logical_slots(survey: Survey, node: NodeName, server: ServerReadiness) -> Ch
     if named <= used:
         return passes("synchronized_standby_slots names only slots of other nodes")
     unused = " and ".join(sorted(named - used))
+    is_replaced = survey.policy.keeps_slots
+    concern = decisions.REPLACED_SLOT_LIST if is_replaced else decisions.AWAITS_UNUSED_SLOT
     return warns(
+        concern,
         f"synchronized_standby_slots names {unused}, which no other node uses: if this node became"
         " the primary, logical replication would wait forever",
         alter_system(
@@ -355,12 +369,14 @@ def primary_conninfo(survey: Survey, node: NodeName, server: ServerReadiness) ->
         return elsewhere
     if not server.own_name:
         return warns(
+            decisions.OTHER_NAME,
             "this standby's primary_conninfo has no application_name: the primary can identify it"
             " only by its address",
             _name_in_conninfo(node),
         )
     if server.own_name != node:
         return warns(
+            decisions.OTHER_NAME,
             f"this standby's application_name is {server.own_name}, not {node}, which is its name"
             " in failoverd's configuration",
             _name_in_conninfo(node),
@@ -391,6 +407,7 @@ def _replicates_elsewhere(
     own = seen.pop()
     # This is only a warning: the other network may work too, but only a failover would show it.
     return warns(
+        decisions.OTHER_NETWORK,
         f"the standby at {own} replicates from {upstream}, and neither address is in failoverd's"
         " configuration: after a failover the standbys would connect to the new primary over"
         " another network, using the address in its `host` setting",
@@ -418,6 +435,7 @@ def _as_standby(survey: Survey, node: NodeName) -> Check | None:
             " of failoverd's configuration"
         )
     return warns(
+        decisions.NO_CREDENTIALS,
         "after a failover this node could not rejoin as a standby: failoverd has no replication"
         " credentials",
         here(
@@ -447,6 +465,7 @@ def synchronous(survey: Survey, node: NodeName, server: ServerReadiness) -> Chec
             f" {' or '.join(sorted(matching))}"
         )
     return warns(
+        decisions.COMMITS_WOULD_HANG,
         "if this node became the primary, its commits would hang: synchronous_standby_names is"
         f" {setting!r}, and too few of its standbys would match",
         alter_system(
@@ -471,6 +490,7 @@ def _check_primary_setting(survey: Survey, node: NodeName, setting: str) -> Chec
         note = "or start those standbys; without synchronous standbys, a failover may lose commits"
         fix = alter_system(node, "synchronous_standby_names", "''", note)
         return warns(
+            decisions.COMMITS_HANG,
             f"commits hang: they wait for {required.count} of the standbys in {setting!r}, and too"
             f" few of those are streaming ({len(matching)})",
             here(survey.release_commits, note) if survey.release_commits else fix,

@@ -7,8 +7,8 @@ Missing data never counts as a pass.
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.addresses import MissingName
@@ -25,6 +25,7 @@ from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.leadership import LeadershipStatus
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.comparison.difference import Comparison
+from failoverd.core.readiness.concerns import Concern, Weight
 from failoverd.core.readiness.end_to_end import EndToEndFindings
 from failoverd.core.readiness.fixes import Fix
 from failoverd.core.readiness.recovery_time import FailoverTiming, Objective
@@ -32,6 +33,7 @@ from failoverd.core.readiness.rehearsal_results import NodeRehearsal
 from failoverd.core.readiness.steps import Step
 from failoverd.core.reconcile.site_coverage import SiteLoss
 from failoverd.core.state.jobs import TargetReport
+from failoverd.text import visible
 
 
 class Verdict(enum.StrEnum):
@@ -65,6 +67,8 @@ class Check:
     """Whether it counts only because timeouts have left it without a recent result."""
     is_downgraded: bool = False
     """Whether it would be a failure if no other standby could take over."""
+    concern: Concern | None = None
+    """The kind of warning, which decides whether it degrades the verdict."""
 
     @property
     def fix(self) -> str:
@@ -79,13 +83,24 @@ class Check:
     def in_verdict(self) -> bool:
         return self.failed or (self.is_problem and self.verdict is not Verdict.PASS)
 
+    @property
+    def hazard(self) -> str:
+        """Return the verdict's sentence for a warning that degrades it, or else ""."""
+        return self.concern.text.format(node=self.node) if self.concern and self.in_verdict else ""
+
+    @property
+    def severity(self) -> tuple[bool, ...]:
+        """Return a key by which a worse result is greater."""
+        return self.failed, self.in_verdict, self.verdict is Verdict.WARN
+
 
 def passes(sentence: str) -> Check:
     return Check(Verdict.PASS, sentence)
 
 
-def warns(sentence: str, *fixes: Fix) -> Check:
-    return Check(Verdict.WARN, sentence, fixes)
+def warns(concern: Concern, sentence: str, *fixes: Fix) -> Check:
+    is_hazard = concern.weight is Weight.HAZARD
+    return Check(Verdict.WARN, sentence, fixes, is_problem=is_hazard, concern=concern)
 
 
 def fails(sentence: str, *fixes: Fix) -> Check:
@@ -102,9 +117,15 @@ def unfinished(sentence: str) -> Check:
     return Check(Verdict.UNKNOWN, sentence, is_problem=True)
 
 
-def degrades(sentence: str, *fixes: Fix) -> Check:
-    """Return a warning about harm that is being done now, although a failover would work."""
-    return Check(Verdict.WARN, sentence, fixes, is_problem=True)
+def combined(problems: Sequence[Check]) -> Check | None:
+    """Return one result that names all of a check's problems, and counts as the worst of them."""
+    if not problems:
+        return None
+    return replace(
+        max(problems, key=lambda problem: problem.severity),
+        sentence=visible("; ".join(problem.sentence for problem in problems)),
+        fixes=tuple(dict.fromkeys(fix for problem in problems for fix in problem.fixes)),
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -416,6 +437,8 @@ class Survey:
     objectives: tuple[Objective, ...] = ()
     accepted_differences: tuple[str, ...] = ()
     """The setting `accept_differences`: patterns for node differences that checks should ignore."""
+    raised: frozenset[tuple[Concern, str]] = frozenset()
+    """The previous run's warnings with their nodes, for thresholds that need hysteresis."""
     awaiting_upgrade: frozenset[NodeName] = frozenset()
     """The nodes on which `setup` has yet to finish a major upgrade."""
     to_add_again: frozenset[NodeName] = frozenset()

@@ -8,6 +8,7 @@ from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.logical_slots import fate_of, logical, obstacle_to
 from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
 from failoverd.core.facts.unreplicated_text import LIST_UNLOGGED, MOST_NAMED, effects_of, psql_in
+from failoverd.core.readiness import decisions
 from failoverd.core.readiness.fixes import Fix, as_postgres, here
 from failoverd.core.readiness.survey import Check, OfNode, Row, Survey, not_known, passes, warns
 from failoverd.text import sql_identifier
@@ -34,7 +35,7 @@ def unreplicated_data(survey: Survey, node: NodeName) -> Check | None:
         inventory = inventory.with_slots([fate_of(slot, obstacles[0] if all(obstacles) else None)])
     if not inventory.objects:
         return passes("no unlogged table, logical slot or subscription is affected by a failover")
-    return warns("; ".join(effects_of(inventory)), *_fixes(node, inventory))
+    return warns(decisions.UNREPLICATED, "; ".join(effects_of(inventory)), *_fixes(node, inventory))
 
 
 def _fixes(node: NodeName, inventory: Inventory) -> Iterator[Fix]:

@@ -9,7 +9,8 @@ import pytest
 
 from failoverd.api.page import ClusterOnPage, page, topology
 from failoverd.core.facts.cluster import ClusterView, GateState, Lsn, Outcome
-from failoverd.core.readiness.survey import Check, Verdict
+from failoverd.core.readiness.decisions import NOT_ARCHIVING
+from failoverd.core.readiness.survey import Check, Verdict, warns
 from failoverd.core.reporting.message import Message
 from failoverd.core.state.effects import Promote, Restart
 from failoverd.core.state.events import Observed
@@ -203,7 +204,7 @@ def test_old_probes_are_not_well():
         ),
         ((Check(Verdict.WARN, "", name="archiver", node=PG2),), "All is well: pg1 is the primary."),
         (
-            (Check(Verdict.WARN, "", name="archiver", node="pg1", is_problem=True),),
+            (replace(warns(NOT_ARCHIVING, ""), name="archiver", node="pg1"),),
             "pg1 is the primary. The primary's WAL is not being archived.",
         ),
         (

@@ -51,6 +51,8 @@ class Difference:
     """
     assignment: str = ""
     """The argument of the `failoverd set` that the standby may have missed, quoted for a shell."""
+    is_hazard: bool = False
+    """Whether this is a warning that is known to break backups or indexes after a promotion."""
 
     @property
     def sentence(self) -> str:

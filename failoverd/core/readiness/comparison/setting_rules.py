@@ -66,6 +66,7 @@ class Rule:
     consequence: Consequence
     effect: str = ""
     applies: Condition = _always
+    is_hazard: bool = False
 
 
 def _number(value: str) -> float:
@@ -140,6 +141,10 @@ def _warning(effect: str, applies: Condition = _always) -> Rule:
     return Rule(Consequence.WARNING, effect, applies)
 
 
+def _hazard(effect: str, applies: Condition) -> Rule:
+    return Rule(Consequence.WARNING, effect, applies, is_hazard=True)
+
+
 _TABLE: tuple[tuple[str, Rule], ...] = (
     *((names, Rule(Consequence.EXPECTED, reason)) for names, reason in EXPECTED),
     ("datestyle intervalstyle timezone timezone_abbreviations bytea_output xmlbinary xmloption"
@@ -196,9 +201,10 @@ _TABLE: tuple[tuple[str, Rule], ...] = (
      _warning("durability would change")),
     ("autovacuum track_counts",
      _warning("tables would no longer be vacuumed", _standby_has("off"))),
+    ("archive_mode", _hazard("WAL archiving would change", _standby_has("off"))),
     ("archive_mode", _warning("WAL archiving would change", _either_has("off"))),
     ("archive_command archive_library archive_timeout", _warning("WAL archiving would change")),
-    ("summarize_wal", _warning("incremental backups would fail", _standby_has("off"))),
+    ("summarize_wal", _hazard("incremental backups would fail", _standby_has("off"))),
     ("wal_summary_keep_time", _warning("incremental backups might fail", _stricter("0"))),
     ("wal_keep_size", _warning("less WAL would be kept for standbys and backups", _lower)),
     ("max_slot_wal_keep_size",

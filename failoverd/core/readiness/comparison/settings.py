@@ -84,6 +84,7 @@ def _difference(
         after_restart,
         check="settings" if name in _OF_SETTINGS_CHECK and not after_restart else "",
         assignment=_assignment(name, primary, standby),
+        is_hazard=rule.is_hazard,
     )
 
 

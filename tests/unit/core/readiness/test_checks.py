@@ -623,6 +623,7 @@ def test_standby_failure_is_a_warning_if_another_could_take_over():
     (result,) = [check for check in checks_of(broken, "local_sql") if check.node == PG2]
     assert result.verdict is Verdict.WARN
     assert "pg3 could take over" in result.sentence
+    assert result.hazard == "The check local_sql fails on pg2."
     both = of_host(PG3, local_sql="no entry")(broken)
     assert "local_sql" in failing(run_checks(both))
 

@@ -103,9 +103,9 @@ def test_report_says_what_became_of_the_slot(primary, standby, end, outcome, har
 @pytest.mark.parametrize(
     ("keeps", "standby", "degrades"),
     [(True, follower(), True), (True, follower(COPY), False), (True, gone(), False),
-     (False, follower(), False)],
+     (False, follower(), True)],
 )  # fmt: skip
-def test_slot_that_keep_cannot_protect_degrades_the_verdict(keeps, standby, degrades):
+def test_slot_that_no_standby_would_have_degrades_the_verdict(keeps, standby, degrades):
     daemon = Publishing().watches(publisher("pg2"), standby)
     policy = replace(daemon.policy, keeps_slots=keeps)
     survey = survey_of(ReadinessFindings(), daemon.machine, daemon.now, policy, FailoverTiming())

@@ -1,0 +1,134 @@
+"""Every warning has a decision on whether it degrades the verdict, and the verdict follows it."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from failoverd.cli.check import _verdict_of_checks
+from failoverd.cli.status import status_screen
+from failoverd.core import readiness
+from failoverd.core.readiness import decisions
+from failoverd.core.readiness.checks import NAMES, run_checks
+from failoverd.core.readiness.concerns import Weight
+from failoverd.core.readiness.fixes import here
+from failoverd.core.readiness.rehearsal_results import LoginPurpose
+from failoverd.core.readiness.survey import Verdict, combined, fails, warns
+from failoverd.observability.status_document import readiness_document, status_document
+from tests.support.concerns import declared_concerns
+from tests.support.readiness import GB, checks_of, healthy, login_fails, of_host, setting
+from tests.support.scripted_failover import PG1, PG2
+from tests.unit.core.readiness.test_checks import BROKEN
+from tests.unit.observability.test_verdict import PAIR, pair
+
+CONCERNS = declared_concerns()
+PACKAGE = Path(readiness.__file__).parent
+
+
+def hazards(survey):
+    return [check.hazard for check in run_checks(survey) if check.hazard]
+
+
+def test_warning_cannot_be_built_without_a_concern():
+    built = re.compile(r"(Check\(\s*|verdict=)Verdict\.WARN")
+    files = {f.name for f in PACKAGE.parents[1].rglob("*.py") if built.search(f.read_text())}
+    # Besides `warns`, only a standby's failure and a timeout become warnings.
+    assert files == {"survey.py", "checks.py", "timeouts.py"}
+
+
+def test_every_decision_is_used_and_belongs_to_a_check():
+    source = "".join(file.read_text() for file in PACKAGE.rglob("*.py"))
+    names = [name for name in vars(decisions) if name.isupper()]
+    assert [name for name in names if not re.search(rf"decisions\.{name}\b", source)] == []
+    assert {concern.check for concern in CONCERNS} <= set(NAMES)
+
+
+def test_headlines_leave_room_in_the_first_line():
+    headlines = [c.text.format(node=PG2) for c in CONCERNS if c.weight is Weight.HAZARD]
+    assert [text for text in headlines if len(text.split()) > 12 or text[-1] != "."] == []
+
+
+def test_manual_says_for_every_warning_whether_it_degrades():
+    page = (PACKAGE.parents[2] / "docs" / "readiness.md").read_text()
+    for _, broken, *_ in BROKEN:
+        for check in run_checks(broken(healthy())):
+            if check.verdict is Verdict.WARN and check.concern and not check.is_downgraded:
+                answer = "yes" if check.in_verdict else "(no|by the polls)"
+                text = re.escape(check.concern.text.format(node="pg2"))
+                assert re.search(rf"\| `{check.name}` \| {answer} \|.*{text}", page), check
+                assert check.fixes or not check.in_verdict, check
+
+
+ROTATED = login_fails(PG2, LoginPurpose.RECONNECT)
+
+
+@pytest.mark.parametrize(
+    ("broken", "expected"),
+    [
+        (ROTATED, ["pg2 could not reconnect to the primary."]),
+        (setting(PG1, "fsync", "off"), ["A crash of its host can corrupt pg1."]),
+        (setting(PG1, "synchronous_commit", "off"), []),
+        (setting(PG2, "track_activities", "off"), []),
+        (
+            setting(PG2, "wal_receiver_timeout", "0"),
+            ["A setting of pg2 endangers replication or backups."],
+        ),
+        (of_host(PG2, clock_ahead_s=60.0), []),
+        (of_host(PG1, wal_free_bytes=GB // 2), ["pg1 has little room for WAL."]),
+    ],
+)
+def test_hazard_degrades_the_verdict_but_not_the_readiness(broken, expected):
+    document = readiness_document(run_checks(broken(healthy())), (), 0.0)
+    assert document["ready"]
+    assert any(check["verdict"] == "warn" for check in document["checks"])
+    cluster = pair()
+    status = status_document("main", cluster.machine, cluster.now, PAIR, readiness=document)
+    assert [problem["sentence"] for problem in status["verdict"]["problems"]] == expected
+    assert status["verdict"]["level"] == ("degraded" if expected else "well")
+    assert "pg2 would take over" in status["headline"][1]
+    assert _verdict_of_checks(document) == " ".join(["No check fails.", *expected])
+
+
+def test_status_shows_the_cause_and_the_fix_of_a_hazard():
+    checks, cluster = run_checks(setting(PG1, "fsync", "off")(healthy())), pair()
+    document = readiness_document(checks, (), 0.0)
+    status = status_document("main", cluster.machine, cluster.now, PAIR, readiness=document)
+    first, _, cause, fix, acceptance, *_ = status_screen(status).splitlines()
+    assert first == "main: pg1 is the primary. A crash of its host can corrupt pg1."
+    assert cause.startswith("pg1: fsync is off")
+    assert fix.startswith("  fix: psql -c 'alter system set fsync = on'")
+    assert "warning:durability" in acceptance
+
+
+def test_accepted_hazard_is_still_a_warning():
+    survey = replace(ROTATED(healthy()), accepted_differences=("warning:replication_login",))
+    (check,) = checks_of(survey, "replication_login")
+    assert (check.verdict, check.in_verdict) == (Verdict.WARN, False)
+    assert hazards(replace(survey, accepted_differences=("warning:slots",)))
+
+
+def test_never_promoted_standby_is_excused_only_from_hazards_of_a_primary():
+    survey = ROTATED(of_host(PG2, unreadable=("core",))(healthy()))
+    assert len(hazards(survey)) == 2
+    nodes = {**survey.policy.nodes, PG2: replace(survey.policy.nodes[PG2], never=True)}
+    survey = replace(survey, policy=replace(survey.policy, nodes=nodes))
+    assert hazards(survey) == ["pg2 could not reconnect to the primary."]
+
+
+def test_wal_space_near_its_threshold_does_not_flap():
+    raised = frozenset({(decisions.LOW_WAL_SPACE, PG1)})
+    slightly_more = of_host(PG1, wal_free_bytes=GB + GB // 10)(healthy())
+    assert not hazards(slightly_more)
+    assert hazards(replace(slightly_more, raised=raised))
+    assert not hazards(replace(of_host(PG1, wal_free_bytes=2 * GB)(healthy()), raised=raised))
+
+
+def test_caution_does_not_hide_a_hazard_of_the_same_check():
+    slow = warns(decisions.KEEPER_LIMITED, "slow", here("a"))
+    unusable = warns(decisions.KEEPER_UNUSABLE, "unusable", here("b"))
+    both = combined([slow, unusable])
+    assert (both.sentence, both.fix, both.hazard) == ("slow; unusable", "a\nb", unusable.hazard)
+    assert combined([unusable, fails("broken")]).failed
