@@ -199,6 +199,8 @@ verb_readiness() {
 	begin_step address
 	say_address
 	say_container
+	begin_step neighbors
+	say_neighbors
 	say clock "$(date +%s)"
 	read_now
 	say took "$((NOW - began))"

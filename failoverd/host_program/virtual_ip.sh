@@ -108,6 +108,7 @@ say_listening() {
 # Report what would keep this host from taking over our address, or from releasing it.
 say_obstacles() {
 	say_listening
+	say_networkd ''
 	for action in add del; do
 		may_as_root ip addr "$action" "$FD_address" dev "$FD_interface" ||
 			say denied "ip addr $action $FD_address dev $FD_interface"

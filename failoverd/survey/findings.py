@@ -23,6 +23,7 @@ from failoverd.core.readiness.survey import (
 from failoverd.effects.context import Node
 from failoverd.survey.completions import Completions, Turn, with_results_of
 from failoverd.survey.keeper_login import try_keeper_login
+from failoverd.survey.neighbors import ask_responder
 from failoverd.survey.probes import (
     inspect_databases,
     look_at_host_readiness,
@@ -105,6 +106,7 @@ class ReadinessFindings(Findings):
             server = group.create_task(self._server(node, turn, until))
             group.create_task(self._names(node))
             await self._host(node, turn, scope)
+            group.create_task(self._responder(node))
             if is_rehearsed:
                 group.create_task(self._rehearse(node, turn, cluster))
             await server
@@ -127,6 +129,14 @@ class ReadinessFindings(Findings):
             self.missing_names[node.name] = name
         else:
             self.missing_names.pop(node.name, None)
+
+    async def _responder(self, node: Node) -> None:
+        host = self.hosts.get(node.name)
+        if host is None or host.neighbors.responder is None:
+            self.responder_replies.pop(node.name, None)
+        else:
+            reply = await ask_responder(node.address.host, host.neighbors.responder)
+            self.responder_replies[node.name] = reply
 
     def _is_scan_due(self, turn: Turn) -> bool:
         last, host = self._scans.get(turn.node), self.hosts.get(turn.node)

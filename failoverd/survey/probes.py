@@ -27,6 +27,7 @@ from failoverd.core.readiness.survey import (
 )
 from failoverd.host_program.program import digest
 from failoverd.journal.schema import DAMAGED
+from failoverd.survey.neighbors import parse_neighbors
 from failoverd.transport.host import Host, HostAnswer
 from failoverd.transport.inventory import parse_inventory
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
@@ -149,6 +150,7 @@ def host_readiness(
         sudo={"yes": True, "no": False}.get(answer.field("sudo")),
         sudo_error=answer.field("sudo_error"),
         address_secondary=answer.field("address") == "secondary",
+        neighbors=parse_neighbors(answer),
         knows_rehearsal=answer.field("knows_rehearsal") == "yes",
         can_describe=answer.field("knows_describe") == "yes",
         can_list_relations=answer.field("knows_relations") == "yes",

@@ -9,6 +9,7 @@ from failoverd.core.facts.addresses import canonical_address, is_name
 from failoverd.core.facts.cluster import NodeName, TargetName
 from failoverd.core.readiness.end_to_end import Reach, RedirectProblem
 from failoverd.core.readiness.fixes import alter_system, as_root, here
+from failoverd.core.readiness.neighbor_checks import networkd_problem
 from failoverd.core.readiness.timeouts import TIMEOUT_FIX
 from failoverd.effects.context import EffectContext, RedirectAttempt, RedirectFailed
 from failoverd.effects.redirect.dns import DnsName
@@ -115,6 +116,9 @@ def virtual_ip_problems(
     if denied := answer.fields.get("denied"):
         fix = here(f"add the sudo rules on {node} (docs/redirect.md#a-virtual-ip)")
         yield RedirectProblem(f"sudo does not allow {listed(denied)}", (fix,), node)
+    network_file, setting = answer.field("network_file"), answer.field("keep_configuration")
+    if problem := networkd_problem(node, network_file, setting):
+        yield problem
     if others := answer.fields.get("endangered"):
         setting = shell_word(f"net/ipv4/conf/{interface}/promote_secondaries=1")
         file = "/etc/sysctl.d/90-failoverd.conf"

@@ -21,6 +21,7 @@ from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.comparison.compare import compare
 from failoverd.core.readiness.comparison.difference import Comparison
 from failoverd.core.readiness.end_to_end import EndToEndFindings, Reach, Verification
+from failoverd.core.readiness.neighbors import Needrestart, Neighbors, Responder, ResponderReply
 from failoverd.core.readiness.recovery_time import Backlog, FailoverTiming, RungTiming, objectives
 from failoverd.core.readiness.rehearsal_results import (
     LoginOutcome,
@@ -101,6 +102,7 @@ def host() -> HostReadiness:
         restart="no",
         sudo=True,
         start_gate=GateStatus("closed", is_attached=True),
+        neighbors=Neighbors(Needrestart.SPARES, responder=Responder("", 8008)),
         login_s=0.03,
         inventory=Inventory(),
         inspected_databases=2,
@@ -178,6 +180,7 @@ def healthy() -> Survey:
             rehearsals={PG1: rehearsal(PG1, PG2), PG2: rehearsal(PG2, PG1)},
             rungs=dict.fromkeys((PG1, PG2), (RungTrial("agent", True, "it says on"),)),
             comparisons={PG2: Comparison(PG1)},
+            responder_replies=dict.fromkeys((PG1, PG2), ResponderReply.ANSWERED),
             own=DaemonHostReadiness(
                 state_dir="/var/lib/failoverd",
                 state_free_bytes=GB,
@@ -222,6 +225,15 @@ def of_host(node, **changed):
         return finds(hosts={**hosts, node: replace(hosts[node], **changed)})(s)
 
     return change
+
+
+def beside(node, **changed):
+    """Return a modifier that changes the other programs on a host."""
+    return lambda s: of_host(node, neighbors=replace(s.found.hosts[node].neighbors, **changed))(s)
+
+
+def responder_replies(on_pg1, on_pg2):
+    return finds(responder_replies={PG1: on_pg1, PG2: on_pg2})
 
 
 def rehearsed(node, **changed):

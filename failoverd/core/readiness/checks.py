@@ -15,7 +15,7 @@ from failoverd.core.readiness import cluster_checks as cluster
 from failoverd.core.readiness import difference_checks as difference
 from failoverd.core.readiness import host_checks as host
 from failoverd.core.readiness import keeper_checks as keeper
-from failoverd.core.readiness import name_checks, site_checks, slot_survival
+from failoverd.core.readiness import name_checks, neighbor_checks, site_checks, slot_survival
 from failoverd.core.readiness import recovery_checks as recovery
 from failoverd.core.readiness import rehearsal_checks as rehearsal
 from failoverd.core.readiness import role_checks as role
@@ -33,6 +33,7 @@ ROWS: tuple[Row, ...] = (
     *name_checks.ROWS, *host.REACH_ROWS, *host.HOST_ROWS, *server.ROWS, *standby.ROWS,
     *difference.ROWS,    *unreplicated.ROWS, *slot_survival.ROWS, *rehearsal.ROWS, *role.ROWS,
     *cluster.ROWS, *session.ROWS, *keeper.ROWS, *client.ROWS, *recovery.ROWS, *site_checks.ROWS,
+    *neighbor_checks.ROWS,
 )  # fmt: skip
 
 NAMES = tuple(row.judge.__name__ for row in ROWS)

@@ -38,6 +38,7 @@ def _problems(survey: Survey, node: NodeName | None) -> list[tuple[TargetName, R
 
 def _judge(concern: Concern, problems: list[tuple[TargetName, RedirectProblem]]) -> Check:
     is_certain = any(problem.is_certain for _, problem in problems)
+    concern = next((problem.hazard for _, problem in problems if problem.hazard), concern)
     verdict = fails if is_certain else partial(warns, concern)
     fixes = dict.fromkeys(fix for _, problem in problems for fix in problem.fixes)
     return verdict("; ".join(f"{name}: {problem.sentence}" for name, problem in problems), *fixes)

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import NodeName, TargetName
+from failoverd.core.readiness.concerns import Concern
 from failoverd.core.readiness.fixes import Fix
 
 
@@ -91,6 +92,8 @@ class RedirectProblem:
     is_certain: bool = True
     timed_out: bool = False
     """Whether this only says that a test did not finish."""
+    hazard: Concern | None = None
+    """Set if the problem degrades the verdict, although a redirect would work."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,6 +37,7 @@ from failoverd.core.readiness.fixes import (
     reload_server,
     start_server,
 )
+from failoverd.core.readiness.neighbors import open_port
 from failoverd.core.readiness.survey import (
     Check,
     HostReadiness,
@@ -543,6 +544,8 @@ def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
             f"run the SQL that this prints in psql on {primary}; also check the sql section and"
             f" pg_hba.conf on {node}",
         )
+    if look.outcome is Outcome.HOST_UNREACHABLE and survey.has_firewalld(node):
+        return open_port(node, survey.policy.nodes[node].port)  # That is how firewalld rejects.
     if survey.to_do:
         return here(survey.to_do)  # This takes precedence, and may start the server.
     # In the following cases the server is running, so starting it would not help.

@@ -19,6 +19,7 @@ from failoverd.core.readiness.fixes import (
     here,
     psql,
 )
+from failoverd.core.readiness.neighbors import open_port
 from failoverd.core.readiness.rehearsal_results import (
     LoginOutcome,
     LoginPurpose,
@@ -349,6 +350,10 @@ def _fixes(survey: Survey, node: NodeName, failed: Iterable[LoginTrial]) -> Iter
     yield from dict.fromkeys(_fix(survey, node, trial) for trial in failed)
 
 
+_REJECTED_BY_FIREWALLD = "No route to host"
+"""What libpq reports for firewalld's ICMP error. A server that does not listen refuses instead."""
+
+
 def _fix(survey: Survey, node: NodeName, trial: LoginTrial) -> Fix:
     server, primary = _peer_name(survey, node, trial), survey.primary or "the primary"
     is_own = trial.purpose in (LoginPurpose.RECONNECT, LoginPurpose.FOLLOW)
@@ -358,6 +363,9 @@ def _fix(survey: Survey, node: NodeName, trial: LoginTrial) -> Fix:
         if is_own:
             rule = rule.replace(',"postgres"', "", 1)
         return add_access_rule(server, rule)
+    peer = _server_of(survey, node, trial)
+    if peer and survey.has_firewalld(peer) and _REJECTED_BY_FIREWALLD in trial.error:
+        return open_port(peer, survey.policy.nodes[peer].port)
     if trial.outcome in (LoginOutcome.UNREACHABLE, LoginOutcome.OTHER_CLUSTER):
         return here(
             f"let {node} reach PostgreSQL on {server}",

@@ -34,8 +34,13 @@ DATABASES = Step(
     ("inventory", "missing_extensions", "inspected_databases", "database_count"),
 )  # fmt: skip
 GATE = Step("gate", "testing the start gate", ("start_gate",), ("start_gate",))
+NEIGHBORS = Step(
+    "neighbors", "inspecting the host's other programs", ("needrestart", "responder"),
+    ("neighbors",),
+)  # fmt: skip
 OF_HOST = (
     GATE,
+    NEIGHBORS,
     Step("tools", "running PostgreSQL's programs", ("server_tools",), ("tools", "tools_stamp"),
          is_vital=True),
     Step("disk", "reading the data directory", ("disk_space", "readable_files"),

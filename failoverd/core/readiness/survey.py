@@ -28,6 +28,7 @@ from failoverd.core.readiness.comparison.difference import Comparison
 from failoverd.core.readiness.concerns import Concern, Weight
 from failoverd.core.readiness.end_to_end import EndToEndFindings
 from failoverd.core.readiness.fixes import Fix
+from failoverd.core.readiness.neighbors import NO_NEIGHBORS, Neighbors, ResponderReply
 from failoverd.core.readiness.recovery_time import FailoverTiming, Objective
 from failoverd.core.readiness.rehearsal_results import NodeRehearsal
 from failoverd.core.readiness.steps import Step
@@ -273,6 +274,7 @@ class HostReadiness:
     """Whether sudo lets failoverd stop the server's systemd unit, or None if sudo is not needed."""
     address_secondary: bool = False
     """Whether the node's address is a secondary address of its interface, like a virtual IP."""
+    neighbors: Neighbors = NO_NEIGHBORS
     knows_rehearsal: bool = True
     """False if the installed host program is too old to rehearse the steps of a failover."""
     program_outdated: bool = False
@@ -370,6 +372,9 @@ class Findings:
     keeper_logins: dict[NodeName, str] = field(default_factory=dict[NodeName, str])
     """Why each node refused a trial of the keeper's login, or "" if it accepted it."""
     missing_names: dict[NodeName, MissingName] = field(default_factory=dict[NodeName, MissingName])
+    responder_replies: dict[NodeName, ResponderReply] = field(
+        default_factory=dict[NodeName, ResponderReply]
+    )
     own: DaemonHostReadiness = field(default_factory=DaemonHostReadiness)
 
 
@@ -457,6 +462,10 @@ class Survey:
 
     def host_look(self, node: NodeName) -> Look:
         return self.found.host_looks.get(node, NOT_TRIED)
+
+    def has_firewalld(self, node: NodeName) -> bool:
+        host = self.found.hosts.get(node)
+        return host is not None and host.neighbors.has_firewalld
 
     @property
     def primary(self) -> NodeName | None:

@@ -16,6 +16,7 @@ from failoverd.core.policy import Mode, NodePolicy
 from failoverd.core.readiness.checks import NAMES, failing, run_checks
 from failoverd.core.readiness.end_to_end import Reach, RedirectProblem, Verification
 from failoverd.core.readiness.fixes import as_postgres, as_root, here
+from failoverd.core.readiness.neighbors import Needrestart, ResponderReply
 from failoverd.core.readiness.recovery_time import (
     Backlog,
     FailoverTiming,
@@ -43,6 +44,7 @@ from tests.support.readiness import (
     GB,
     PG3,
     as_client,
+    beside,
     certificate,
     checks_of,
     differs,
@@ -59,6 +61,7 @@ from tests.support.readiness import (
     policy,
     rehearsed,
     remembers,
+    responder_replies,
     restoring_in_vain,
     same_server,
     sees,
@@ -139,6 +142,10 @@ IMMUTABLE = rehearsed(PG2, write_obstacle=WriteObstacle.IMMUTABLE)
 NO_STREAM = sees(PG2, receiver=None, primary_slot_name="")
 
 BROKEN = [
+    ("needrestart", beside(PG1, needrestart=Needrestart.RESTARTS), WARN, "without asking",
+     "override_rc"),
+    ("responder", responder_replies(ResponderReply.ANSWERED, ResponderReply.NO_CONNECTION), WARN,
+     "cannot connect to the responder", "port 8008 of pg2"),
     ("end_to_end", as_client(targets={"dns": REFUSED}), FAIL, "dns: it reaches no", "endpoint"),
     ("end_to_end", as_client(problems={"dns": (BEHIND,)}), WARN, "dns: ns2 is behind", "NOTIFY"),
     ("redirect_to_node", as_client(problems={"vip": (DEAF,)}), FAIL, "vip: it would", "listen"),

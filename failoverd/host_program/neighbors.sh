@@ -1,0 +1,83 @@
+# Report what other programs on this host would do to the cluster. Nothing here changes them.
+
+# ask_needrestart FILE UNIT HAS_UBUNTU_HOOK: print whether needrestart would restart the unit without
+# asking. Its configuration file is a Perl program, so only running it gives its values. If several
+# overrides match, needrestart picks any of them.
+# Source: needrestart(1), needrestart.conf, and Ubuntu's "needrestart changes in Ubuntu 24.04".
+ask_needrestart() {
+	# shellcheck disable=SC2016 # Perl expands these
+	timeout -k 1 3 perl -e 'my ($file, $service, $has_ubuntu_hook) = splice @ARGV;
+		our %nrconf = (verbosity => 0, blacklist_rc => [], override_rc => {});
+		$SIG{__WARN__} = sub { exit 1 if $_[0] =~ /^Can.t open/ };
+		-r $file or exit 1;
+		do $file;
+		exit 1 if $@;
+		my $mode = $nrconf{restart} // ($has_ubuntu_hook && !$nrconf{ui} ? "a" : "i");
+		my @choices = map { $nrconf{override_rc}{$_} } grep { $service =~ /$_/ } keys %{$nrconf{override_rc}};
+		my $is_chosen = @choices ? grep { $_ } @choices : !$nrconf{defno};
+		my $is_ignored = grep { $service =~ /$_/ } @{$nrconf{blacklist_rc}};
+		print "\n", $mode eq "a" && $is_chosen && !$is_ignored ? "restarts" : "spares";' "$@" 2>/dev/null </dev/null
+}
+
+# say_needrestart ROOT: report what needrestart does with UNIT. A package that was removed leaves its
+# configuration behind.
+say_needrestart() {
+	[ -n "$UNIT" ] && [ -x "$1/usr/sbin/needrestart" ] || return 0
+	ubuntu_hook=$(grep -s '^[^#/]*Post-Invoke.*apt-pinvoke -m u' "$1/etc/apt/apt.conf.d/99needrestart")
+	decision=$(ask_needrestart "$1/etc/needrestart/needrestart.conf" "${UNIT%.service}.service" "${ubuntu_hook:+yes}") ||
+		decision=unreadable
+	say needrestart "${decision##*"$LINE_END"}"
+}
+
+is_unit_active() { timeout -k 1 2 systemctl is-active --quiet "$1" 2>/dev/null </dev/null; }
+
+# Only root may read firewalld's rules, so the daemon finds closed ports by connecting to them.
+say_firewalld() {
+	! command -v firewall-cmd >/dev/null 2>&1 || ! is_unit_active firewalld.service || say firewalld yes
+}
+
+say_responder() {
+	socket_file=/etc/systemd/system/failoverd-health.socket
+	[ -r "$socket_file" ] || return 0
+	say responder "$(sed -n '/^ListenStream=/{s/^[^=]*=//p;q;}' "$socket_file")"
+	is_unit_active "${socket_file##*/}" || say responder_stopped yes
+	say own_addresses "$(timeout -k 1 2 ip -o addr show 2>/dev/null | sed -n 's,.* inet6* \([^ /]*\).*,\1,p' | tr '\n' ' ')"
+}
+
+say_neighbors() {
+	say_needrestart ''
+	say_firewalld
+	say_responder
+}
+
+# say_networkd ROOT: report the file by which systemd-networkd manages FD_interface, and the value of
+# KeepConfiguration in it. Drop-ins apply in the order of their names, and one in /etc hides others of
+# its name. Netplan's files are unreadable for most users. Source: systemd.network(5).
+say_networkd() {
+	{ read -r index <"$1/sys/class/net/$FD_interface/ifindex"; } 2>/dev/null || return 0
+	network_file=$(sed -n 's/^NETWORK_FILE=//p' "$1/run/systemd/netif/links/$index" 2>/dev/null)
+	[ -n "$network_file" ] || return 0
+	drop_ins=systemd/network/${network_file##*/}.d
+	keeps=no
+	read_keep_configuration "$1$network_file"
+	IFS=$LINE_END
+	for name in $(for top in etc run usr/local/lib usr/lib; do ls "$1/$top/$drop_ins" 2>/dev/null; done | grep '\.conf$' | sort -u); do
+		for top in etc run usr/local/lib usr/lib; do
+			[ -e "$1/$top/$drop_ins/$name" ] || continue
+			read_keep_configuration "$1/$top/$drop_ins/$name"
+			break
+		done
+	done
+	unset IFS
+	say network_file "$network_file" keep_configuration "$keeps"
+}
+
+# read_keep_configuration FILE: update `keeps`. An unreadable file may set it, but rarely undoes it.
+read_keep_configuration() {
+	if [ -r "$1" ]; then
+		value=$(sed -n 's/^[[:space:]]*KeepConfiguration[[:space:]]*=[[:space:]]*\([^[:space:]]*\).*/\1/p' "$1" | sed -n '$p')
+		keeps=${value:-$keeps}
+	elif [ "$keeps" = no ]; then
+		keeps=unreadable
+	fi
+}

@@ -1,0 +1,70 @@
+"""Parse what a host reports about its other programs, and send a request to its responder."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ipaddress
+
+from failoverd.core.readiness.neighbors import Needrestart, Neighbors, Responder, ResponderReply
+from failoverd.transport.host import HostAnswer
+
+REPLY_S, AGAIN_S = 3.0, 0.5
+REQUEST = b"HEAD /liveness HTTP/1.0\r\n\r\n"
+"""The responder answers this with 404 and without a query. Any status counts as an answer."""
+
+
+def parse_neighbors(answer: HostAnswer) -> Neighbors:
+    """Parse these facts from a reply to `readiness`. Raises ValueError if it is malformed."""
+    return Neighbors(
+        Needrestart(answer.field("needrestart")),
+        has_firewalld=answer.field("firewalld") == "yes",
+        responder=_responder(answer),
+    )
+
+
+def _responder(answer: HostAnswer) -> Responder | None:
+    """Return the host's responder, unless it is meant only for a load balancer on that host."""
+    address, _, port = answer.field("responder").rpartition(":")
+    try:
+        ip = ipaddress.ip_address(address.strip("[]") or "::")
+        number = int(port)
+    except ValueError:
+        return None
+    if ip.is_loopback or not 0 < number < 65536:
+        return None
+    own_addresses = answer.field("own_addresses").split()
+    return Responder(
+        "" if ip.is_unspecified else str(ip),
+        number,
+        is_stopped=answer.field("responder_stopped") == "yes",
+        is_misplaced=bool(own_addresses) and not ip.is_unspecified and str(ip) not in own_addresses,
+    )
+
+
+async def ask_responder(node_host: str, responder: Responder) -> ResponderReply:
+    """Ask at the node's address, as needed behind NAT, and then at the responder's own.
+
+    Those are usually the same, and the second request is then a retry.
+    """
+    first = await _ask(node_host, responder.port)
+    if first is ResponderReply.ANSWERED:
+        return first
+    await asyncio.sleep(AGAIN_S)
+    second = await _ask(responder.address or node_host, responder.port)
+    return first if second is ResponderReply.NO_CONNECTION else second
+
+
+async def _ask(host: str, port: int) -> ResponderReply:
+    try:
+        async with asyncio.timeout(REPLY_S):
+            reader, writer = await asyncio.open_connection(host, port)
+    except OSError:
+        return ResponderReply.NO_CONNECTION
+    with contextlib.closing(writer), contextlib.suppress(OSError, asyncio.IncompleteReadError):
+        async with asyncio.timeout(REPLY_S):
+            writer.write(REQUEST)
+            if await reader.readexactly(5) == b"HTTP/":
+                await reader.read(4096)
+                return ResponderReply.ANSWERED
+    return ResponderReply.NO_ANSWER
