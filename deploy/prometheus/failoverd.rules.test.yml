@@ -95,6 +95,22 @@ tests:
           - {labels: '{alertname="FailoverdNoStandby"}', value: 1}
           - {labels: '{alertname="FailoverdNotReady"}', value: 1}
           - {labels: '{alertname="FailoverdAbsent"}', value: 1}
+  - name: a latent fault warns, unless a check fails or the work is planned
+    interval: 1m
+    input_series:
+      - {series: 'failoverd_problem{cluster="main",kind="check"}', values: '1x10'}
+      - {series: 'failoverd_ready_but_for_maintenance{cluster="main"}', values: '1x10'}
+      - {series: 'failoverd_problem{cluster="failing",kind="check"}', values: '1x10'}
+      - {series: 'failoverd_ready_but_for_maintenance{cluster="failing"}', values: '0x10'}
+      - {series: 'failoverd_problem{cluster="restarting",kind="check"}', values: '1x10'}
+      - {series: 'failoverd_verdict{cluster="restarting",level="pending"}', values: '1x10'}
+      - {series: 'failoverd_problem{cluster="announced",kind="check"}', values: '1x10'}
+      - {series: 'failoverd_maintenance_end_timestamp_seconds{cluster="announced",node=""}', values: '3600x10'}
+    promql_expr_test:
+      - expr: count by (cluster, severity) (ALERTS{alertname="FailoverdLatentFault",alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{cluster="main",severity="warning"}', value: 1}
   - name: a pause without an end, and one with it
     interval: 1m
     input_series:

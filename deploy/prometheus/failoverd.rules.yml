@@ -163,6 +163,22 @@ groups:
             `failoverd check` for the cause and the fix.
           runbook_url: docs/recovery.md#failoverdnotready
 
+      - alert: FailoverdLatentFault
+        # FailoverdNotReady covers a check that fails.
+        expr: >-
+          failoverd_problem{kind="check"} == 1
+          unless on (instance, job, cluster) failoverd_verdict{level="pending"} == 1
+          unless on (instance, job, cluster) failoverd_ready_but_for_maintenance == 0
+          unless on (instance, job, cluster) failoverd_maintenance_end_timestamp_seconds{node=""}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cluster }}: a check has found a fault that can do harm later"
+          description: >-
+            A failover would work, but a restart, a dropped connection or a change of roles could
+            cause an outage, a loss or a broken backup. Run `failoverd status` for the fault and its fix.
+          runbook_url: docs/recovery.md#failoverdlatentfault
+
       - alert: FailoverdCoverageLapsed
         expr: >-
           failoverd_covered == 0 and failoverd_coverage_configured == 1

@@ -111,6 +111,8 @@ def failover_possible(survey: Survey) -> Check | None:
         note = f"then failoverd reload; or add a standby in site {site}"
         fixes.append(here("failover: {across_sites: automatic}", note))
     otherwise = "first fix the other failed checks"
+    if shut_down := listed(survey.memory.shut_down_standbys, none=""):
+        otherwise = f"let {shut_down} boot again"  # During a reboot, no other check fails.
     return fails(message, *(fixes or [here(otherwise)]))
 
 
@@ -469,7 +471,7 @@ def not_covered(survey: Survey) -> Check | None:
         return not_known("it depends on the keeper, whose state only the daemon knows")
     if unfenced and survey.means.dead_man_off:
         return not_known(f"{_DEAD_MAN} is not armed")
-    is_configured = survey.policy.fences_without_host
+    is_configured = survey.policy.fences_without_host or survey.policy.dead_man is not None
     concern = decisions.COVERAGE_LAPSED if is_configured else decisions.CONFIRMED_BY_HAND
     if unfenced and unfenced[0].by:
         fix = here(
@@ -481,7 +483,7 @@ def not_covered(survey: Survey) -> Check | None:
         elif not any(survey.view.report(node).is_standby for node in survey.policy.nodes):
             fix = here("bring a standby back")
         return warns(concern, f"if the primary's host is lost or isolated, {unfenced[0].why}", fix)
-    if survey.host_loss_gap and is_configured:
+    if survey.host_loss_gap and survey.policy.fences_without_host:
         message = f"if the primary's host is lost or isolated, {survey.host_loss_gap}"
         return warns(concern, message, *_loss_limit_fixes(survey))
     if unfenced:

@@ -136,6 +136,7 @@ UNCERTAIN_REDIRECT = caution("redirect_to_node", "The redirect is not known to f
 UNTESTED_APPLICATION = caution("application_login", "The application's login is not known to fail.")
 NO_GATE = caution("start_gate", "The gate is optional, and one from an older release still holds.")
 GATE_INCOMPLETE = polled("start_gate", "A part of an installed gate has gone missing.")
+NO_SHUTDOWN_UNIT = caution("start_gate", "An unannounced reboot is handled like a lost host.")
 KILLS_AT_LOGOUT = caution("logind", "`dead_man` fails once that node is the primary.")
 MISREPORTING_AGENT = caution("fence_agent", "Suspending a machine is not an ordinary event.")
 SITE_NOT_SURVIVED = caution("sites", "The placement in sites is a choice.")

@@ -46,7 +46,7 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
         )
     if gate.is_attached and gate.lacks_shutdown_unit:
         return warns(
-            decisions.GATE_INCOMPLETE,
+            decisions.NO_SHUTDOWN_UNIT,
             "the unit that announces a shutdown is missing, so a reboot of this host counts as a"
             " failure",
             here(INSTALL_GATE, "this restarts no server"),

@@ -88,3 +88,20 @@ def test_commit_that_waits_for_a_stalled_receiver_is_an_outage(watched):
         os.kill(receiver, signal.SIGCONT)
         commit.join()
     watched.says(WELL)
+
+
+def test_latent_fault_is_notified_with_a_fix_that_ends_it(watched):
+    signal_file = watched.pair.standby.data_dir / "standby.signal"
+    signal_file.unlink()
+    fault = "pg1 is the primary. A restart or a change of roles would break pg2."
+    assert watched.last_line_of_check() == f"demo: {fault}"
+    status = watched.daemon.status()
+    assert status["readiness"]["ready"]
+    assert "pg2 would take over" in status["headline"][1]
+    (notice,) = watched.notified(1)
+    assert notice.startswith(fault)
+    (fix,) = [line.partition("fix: ")[2] for line in status["details"] if "fix: " in line]
+    assert fix in notice
+    subprocess.run(["sh", "-c", fix], check=True)
+    watched.says(WELL)  # Without another `check`.
+    assert watched.notified(2)[1:] == [WELL]

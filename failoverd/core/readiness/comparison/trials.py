@@ -52,7 +52,7 @@ def trial_differences(pair: Pair) -> Iterator[Difference]:
                 "queries and indexes that use it could give other results",
                 (here(f"install the primary's version of {subject} on {node}"),),
                 summary=f"{subject} differs from the primary's",
-                is_hazard=kind in ("collation", "locale"),
+                is_hazard=kind == "collation",
             )  # fmt: skip
 
 

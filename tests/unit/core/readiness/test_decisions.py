@@ -11,17 +11,35 @@ import pytest
 from failoverd.cli.check import _verdict_of_checks
 from failoverd.cli.status import status_screen
 from failoverd.core import readiness
+from failoverd.core.facts.cluster import Maintenance
+from failoverd.core.policy import DeadManPolicy
 from failoverd.core.readiness import decisions
 from failoverd.core.readiness.checks import NAMES, run_checks
 from failoverd.core.readiness.concerns import Weight
 from failoverd.core.readiness.fixes import here
-from failoverd.core.readiness.rehearsal_results import LoginPurpose
+from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginPurpose
 from failoverd.core.readiness.survey import Verdict, combined, fails, warns
+from failoverd.core.state.rolling_restart import RestartRequest, RollingRestart, RollingStep
 from failoverd.observability.status_document import readiness_document, status_document
+from tests.support.builders import gone
 from tests.support.concerns import declared_concerns
-from tests.support.readiness import GB, checks_of, healthy, login_fails, of_host, setting
+from tests.support.readiness import (
+    GB,
+    checks_of,
+    differs,
+    finds,
+    healthy,
+    login_fails,
+    of_host,
+    policy,
+    remembers,
+    setting,
+    slot,
+    whole,
+)
 from tests.support.scripted_failover import PG1, PG2
-from tests.unit.core.readiness.test_checks import BROKEN
+from tests.unit.core.readiness.test_checks import AGENT_TIMEOUT, BROKEN
+from tests.unit.core.readiness.test_keeper_checks import keeper_at, strict
 from tests.unit.observability.test_verdict import PAIR, pair
 
 CONCERNS = declared_concerns()
@@ -132,3 +150,64 @@ def test_caution_does_not_hide_a_hazard_of_the_same_check():
     both = combined([slow, unusable])
     assert (both.sentence, both.fix, both.hazard) == ("slow; unusable", "a\nb", unusable.hazard)
     assert combined([unusable, fails("broken")]).failed
+
+
+def test_broken_fence_agent_is_a_hazard_unless_the_dead_man_switch_replaces_it():
+    survey = finds(rungs={PG1: (AGENT_TIMEOUT,)})(healthy())
+    assert hazards(policy(dead_man=None)(survey)) == [
+        "pg1 could not be fenced if its host were lost."
+    ]
+    assert hazards(policy(dead_man=DeadManPolicy(5.0))(survey)) == []
+
+
+def test_keeper_on_a_node_is_a_hazard_unless_everything_shares_one_host():
+    survey = strict(keeper_at("127.0.0.1"))
+    assert hazards(survey) == ["The keeper would be lost with a node's host."]
+    nodes = {name: replace(node, host="127.0.0.1") for name, node in survey.policy.nodes.items()}
+    assert not checks_of(policy(nodes=nodes)(survey), "keeper")[0].in_verdict
+
+
+REBOOTING = remembers(maintenance={PG2: Maintenance("host", 9e9, is_host_shutdown=True)})
+
+
+def test_slot_that_fills_the_disk_is_a_hazard_unless_its_node_is_in_maintenance():
+    survey = slot(active=False, retained_bytes=20 * GB)(healthy())
+    assert hazards(survey) == ["An unused slot is filling the disk of pg1."]
+    assert hazards(REBOOTING(survey)) == []
+
+
+def test_fix_for_a_standby_that_was_shut_down_is_to_boot_it():
+    survey = whole(obstacles=("no candidate",))(REBOOTING(healthy()))
+    assert checks_of(survey, "failover_possible")[0].fix == "let pg2 boot again"
+
+
+def test_login_to_a_server_that_has_just_stopped_is_no_hazard():
+    survey = login_fails(PG1, LoginPurpose.STREAM_AS_ROLE, outcome=LoginOutcome.UNREACHABLE)(
+        healthy()
+    )
+    assert hazards(survey) == ["pg1 could not log in to rejoin."]
+    view = replace(survey.view, nodes={**survey.view.nodes, PG2: gone()(PG2, 0.0)})
+    assert hazards(replace(survey, view=view)) == []
+
+
+@pytest.mark.parametrize(
+    ("name", "on_primary", "on_standby", "degrades"),
+    [("archive_mode", "on", "off", True), ("archive_mode", "off", "on", False),
+     ("summarize_wal", "on", "off", True), ("lc_time", "C", "de_DE", False)],
+)  # fmt: skip
+def test_only_a_difference_that_is_known_to_do_harm_degrades(
+    name, on_primary, on_standby, degrades
+):
+    (check,) = checks_of(differs(name, on_primary, on_standby)(healthy()), "risky_differences")
+    assert (check.verdict, check.in_verdict) == (Verdict.WARN, degrades)
+
+
+def test_rolling_restart_excuses_only_the_differences_that_it_causes():
+    cluster = pair()
+    plan = RollingRestart(1, "ann", RestartRequest(), PG1, (PG1,), step=RollingStep.WAITING)
+    machine = replace(cluster.machine, rolling_restart=plan)
+    for concern, level in ((decisions.HIGHER_LIMIT, "pending"), (decisions.NO_FSYNC, "degraded")):
+        check = replace(warns(concern, ""), name=concern.check, node=PG2)
+        document = readiness_document((check,), (), 0.0)
+        status = status_document("main", machine, cluster.now, PAIR, readiness=document)
+        assert status["verdict"]["level"] == level
