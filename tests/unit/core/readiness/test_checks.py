@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -74,6 +75,7 @@ from tests.support.readiness import (
     without_slot,
 )
 from tests.support.scripted_failover import PG1, PG2, POLICY, WALL
+from tests.support.written import ROOT
 
 NO_ENTRY = (
     'no pg_hba.conf entry for host "192.0.2.1", user "failoverd", database "postgres", no'
@@ -513,6 +515,17 @@ def test_fault_is_reported_by_its_check_with_a_fix(name, broken, verdict, senten
     assert results, checks_of(broken(healthy()), name)
     assert any(sentence in check.sentence and fix in check.fix for check in results), results
     assert not any("status --watch" in check.fix for check in results), "a fix must not only watch"
+
+
+def test_manual_says_for_every_warning_whether_it_degrades():
+    page = (ROOT / "docs" / "readiness.md").read_text()
+    for _, broken, *_ in BROKEN:
+        for check in run_checks(broken(healthy())):
+            if check.verdict is Verdict.WARN and check.concern and not check.is_downgraded:
+                answer = "yes" if check.in_verdict else "(no|by the polls)"
+                text = re.escape(check.concern.text.format(node="pg2"))
+                assert re.search(rf"\| `{check.name}` \| {answer} \|.*{text}", page), check
+                assert check.fixes or not check.in_verdict, check
 
 
 def test_every_check_has_a_fault_case():

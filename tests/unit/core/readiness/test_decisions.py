@@ -11,17 +11,17 @@ import pytest
 from failoverd.cli.check import _verdict_of_checks
 from failoverd.cli.status import status_screen
 from failoverd.core import readiness
-from failoverd.core.facts.cluster import Maintenance
+from failoverd.core.facts.cluster import GateState, Maintenance
 from failoverd.core.policy import DeadManPolicy
 from failoverd.core.readiness import decisions
 from failoverd.core.readiness.checks import NAMES, run_checks
 from failoverd.core.readiness.concerns import Weight
 from failoverd.core.readiness.fixes import here
 from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginPurpose
-from failoverd.core.readiness.survey import Verdict, combined, fails, warns
+from failoverd.core.readiness.survey import RungTrial, Verdict, combined, fails, warns
 from failoverd.core.state.rolling_restart import RestartRequest, RollingRestart, RollingStep
 from failoverd.observability.status_document import readiness_document, status_document
-from tests.support.builders import gone
+from tests.support.builders import PAIR, gone
 from tests.support.concerns import declared_concerns
 from tests.support.readiness import (
     GB,
@@ -37,10 +37,8 @@ from tests.support.readiness import (
     slot,
     whole,
 )
+from tests.support.reported import reported
 from tests.support.scripted_failover import PG1, PG2
-from tests.unit.core.readiness.test_checks import AGENT_TIMEOUT, BROKEN
-from tests.unit.core.readiness.test_keeper_checks import keeper_at, strict
-from tests.unit.observability.test_verdict import PAIR, pair
 
 CONCERNS = declared_concerns()
 PACKAGE = Path(readiness.__file__).parent
@@ -69,17 +67,6 @@ def test_headlines_leave_room_in_the_first_line():
     assert [text for text in headlines if len(text.split()) > 12 or text[-1] != "."] == []
 
 
-def test_manual_says_for_every_warning_whether_it_degrades():
-    page = (PACKAGE.parents[2] / "docs" / "readiness.md").read_text()
-    for _, broken, *_ in BROKEN:
-        for check in run_checks(broken(healthy())):
-            if check.verdict is Verdict.WARN and check.concern and not check.is_downgraded:
-                answer = "yes" if check.in_verdict else "(no|by the polls)"
-                text = re.escape(check.concern.text.format(node="pg2"))
-                assert re.search(rf"\| `{check.name}` \| {answer} \|.*{text}", page), check
-                assert check.fixes or not check.in_verdict, check
-
-
 ROTATED = login_fails(PG2, LoginPurpose.RECONNECT)
 
 
@@ -102,7 +89,7 @@ def test_hazard_degrades_the_verdict_but_not_the_readiness(broken, expected):
     document = readiness_document(run_checks(broken(healthy())), (), 0.0)
     assert document["ready"]
     assert any(check["verdict"] == "warn" for check in document["checks"])
-    cluster = pair()
+    cluster = reported(PAIR, GateState.NONE)
     status = status_document("main", cluster.machine, cluster.now, PAIR, readiness=document)
     assert [problem["sentence"] for problem in status["verdict"]["problems"]] == expected
     assert status["verdict"]["level"] == ("degraded" if expected else "well")
@@ -111,7 +98,10 @@ def test_hazard_degrades_the_verdict_but_not_the_readiness(broken, expected):
 
 
 def test_status_shows_the_cause_and_the_fix_of_a_hazard():
-    checks, cluster = run_checks(setting(PG1, "fsync", "off")(healthy())), pair()
+    checks, cluster = (
+        run_checks(setting(PG1, "fsync", "off")(healthy())),
+        reported(PAIR, GateState.NONE),
+    )
     document = readiness_document(checks, (), 0.0)
     status = status_document("main", cluster.machine, cluster.now, PAIR, readiness=document)
     first, _, cause, fix, acceptance, *_ = status_screen(status).splitlines()
@@ -153,18 +143,11 @@ def test_caution_does_not_hide_a_hazard_of_the_same_check():
 
 
 def test_broken_fence_agent_is_a_hazard_unless_the_dead_man_switch_replaces_it():
-    survey = finds(rungs={PG1: (AGENT_TIMEOUT,)})(healthy())
+    survey = finds(rungs={PG1: (RungTrial("agent", False, "no answer"),)})(healthy())
     assert hazards(policy(dead_man=None)(survey)) == [
         "pg1 could not be fenced if its host were lost."
     ]
     assert hazards(policy(dead_man=DeadManPolicy(5.0))(survey)) == []
-
-
-def test_keeper_on_a_node_is_a_hazard_unless_everything_shares_one_host():
-    survey = strict(keeper_at("127.0.0.1"))
-    assert hazards(survey) == ["The keeper would be lost with a node's host."]
-    nodes = {name: replace(node, host="127.0.0.1") for name, node in survey.policy.nodes.items()}
-    assert not checks_of(policy(nodes=nodes)(survey), "keeper")[0].in_verdict
 
 
 REBOOTING = remembers(maintenance={PG2: Maintenance("host", 9e9, is_host_shutdown=True)})
@@ -203,7 +186,7 @@ def test_only_a_difference_that_is_known_to_do_harm_degrades(
 
 
 def test_rolling_restart_excuses_only_the_differences_that_it_causes():
-    cluster = pair()
+    cluster = reported(PAIR, GateState.NONE)
     plan = RollingRestart(1, "ann", RestartRequest(), PG1, (PG1,), step=RollingStep.WAITING)
     machine = replace(cluster.machine, rolling_restart=plan)
     for concern, level in ((decisions.HIGHER_LIMIT, "pending"), (decisions.NO_FSYNC, "degraded")):

@@ -131,3 +131,10 @@ def test_only_the_daemon_takes_an_unseen_keeper_for_lost(in_daemon):
     survey = survey_of(findings, machine, pair.now, with_agent, FailoverTiming())
     (check,) = checks_of(survey, "not_covered")
     assert check.verdict is (Verdict.WARN if in_daemon else Verdict.UNKNOWN)
+
+
+def test_keeper_on_a_node_is_a_hazard_unless_everything_shares_one_host():
+    survey = strict(keeper_at("127.0.0.1"))
+    assert checks_of(survey, "keeper")[0].hazard == "The keeper would be lost with a node's host."
+    nodes = {name: replace(node, host="127.0.0.1") for name, node in survey.policy.nodes.items()}
+    assert not checks_of(policy(nodes=nodes)(survey), "keeper")[0].in_verdict
