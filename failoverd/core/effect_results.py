@@ -385,7 +385,7 @@ def _mark_attached(machine: Machine, node: NodeName, now: Now) -> Machine:
 
 
 def _record_nothing(machine: Machine, *_: object) -> Machine:
-    """Leave the result to the state or the rolling restart that requested the effect."""
+    """Leave the result to whatever requested the effect, or to the next probe."""
     return machine
 
 
@@ -420,6 +420,7 @@ RECORDER_BY_EFFECT: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now],
     effects.Retire: _record_nothing,
     effects.Checkpoint: _record_nothing,
     effects.StopAndStart: _record_nothing,
+    effects.Refresh: _record_nothing,
 }
 """For each type of action, the function that records its result in the cluster state."""
 

@@ -20,6 +20,7 @@ from failoverd.core.failover.switchover import note_switchover, update_schedule
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.crash_restarts import update_restarts
 from failoverd.core.reconcile.dead_man import after_late_thaw, update_dead_man
+from failoverd.core.reconcile.derived import update_derived
 from failoverd.core.reconcile.forgotten_freezes import update_forgotten_freezes
 from failoverd.core.reconcile.hold import update_given_up_wal, update_hold
 from failoverd.core.reconcile.keeper import update_keep_from
@@ -81,7 +82,7 @@ def update_duties(machine: Machine, event: events.Event, now: Now, policy: Polic
             machine = update_forgotten_freezes(machine, policy)
             machine = update_node_jobs(machine, policy)
             machine = update_keep_from(update_sync_standbys(machine, policy), policy)
-            machine = update_logical_slots(machine, now, policy)
+            machine = update_derived(update_logical_slots(machine, now, policy), policy)
         machine = update_restarts(machine, now, policy)
     if isinstance(event, (events.Observed, events.DeadlinePassed)):
         machine = update_rejoins(forget_old_results(machine, policy), now, policy)

@@ -29,6 +29,7 @@ from failoverd.core.failover.sync_setting import is_strict, setting_at_promotion
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.crash_restarts import restart_effects
 from failoverd.core.reconcile.dead_man import arm_effects, disarm_effects, standbys_counted_on
+from failoverd.core.reconcile.derived import refresh_effects
 from failoverd.core.reconcile.hold import hold_effects
 from failoverd.core.reconcile.logical_slots import is_dropping_held_slots, slot_effects
 from failoverd.core.reconcile.nodes import (
@@ -153,6 +154,7 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
             return (
                 *upkeep_effects(machine, policy),
                 *slot_effects(machine),
+                *refresh_effects(machine, policy),
                 *redirect,
                 *(arm_effects(machine) or disarm),
             )

@@ -33,6 +33,7 @@ from failoverd.daemon.poll_schedule import (
 from failoverd.effects.context import LOCAL_ROUND_TRIP_S, ROLE, EffectContext, Node
 from failoverd.effects.fence import STREAMS
 from failoverd.effects.redirect.redirect import anticipate, look_at
+from failoverd.effects.refresh import passfile_arguments
 from failoverd.probe.node import NodeProbe
 from failoverd.transport.host import Priority
 from failoverd.transport.postgres import SqlSession
@@ -171,6 +172,7 @@ class Polling:
                 functools.partial(self._session_died, name),
                 node.addresses,
                 is_left_out=node.is_left_out,
+                passfile_arguments=functools.partial(passfile_arguments, node),
             )
             self._watches[name] = _NodePolling(probe, PollSchedule(self._shared.pace))
         return [group.create_task(self._watch(name)) for name in self._watches]

@@ -53,7 +53,7 @@ async def try_credentials(attempt: Attempt, conninfo: str, upstream: Node) -> Cr
     If the upstream refuses those credentials, test the configured `replication` role as a fallback.
     """
     own = parse_conninfo(conninfo)
-    trial = await _try_login(attempt, follow_login(own, upstream))
+    trial = await try_login(attempt, follow_login(own, upstream))
     if trial is None or not trial.failed:
         return Credentials()
     cannot = Credentials(f"but it cannot log in to that server ({trial.error})")
@@ -67,7 +67,7 @@ async def try_credentials(attempt: Attempt, conninfo: str, upstream: Node) -> Cr
     # The failure may be a certificate that the standby rejects, so the fallback must verify too.
     tls = stricter_tls(own, role) | {name: own[name] for name in REVOCATION_LISTS if name in own}
     as_role = replace(as_role, options={**as_role.options, **tls})
-    second = await _try_login(attempt, as_role)
+    second = await try_login(attempt, as_role)
     if second is None or second.outcome is not LoginOutcome.OK:
         return cannot
     kept = {name: own[name] for name in KEPT_OPTIONS if name in own}
@@ -77,7 +77,8 @@ async def try_credentials(attempt: Attempt, conninfo: str, upstream: Node) -> Cr
     )
 
 
-async def _try_login(attempt: Attempt, login: TrialLogin) -> LoginTrial | None:
+async def try_login(attempt: Attempt, login: TrialLogin) -> LoginTrial | None:
+    """Have the node's host try a login. Return None if it gave no result."""
     answer = await attempt.ask("login", LOGINS_S, **login_arguments([login]))
     trials = login_trials([login], answer)
     return None if trials is None else trials[0]

@@ -29,6 +29,7 @@ from failoverd.effects.prepare_primary import prepare_primary, set_synchronous
 from failoverd.effects.primary_record import write_record
 from failoverd.effects.promote import promote
 from failoverd.effects.redirect.redirect import close_target, redirect
+from failoverd.effects.refresh import refresh
 from failoverd.effects.rejoin import checkpoint, rejoin
 from failoverd.effects.repoint import repoint
 from failoverd.effects.rolling_restart import stop_and_start
@@ -89,6 +90,7 @@ PERFORMED_BY: Mapping[type[effects.Effect], Callable[[Any, EffectContext], Await
     effects.MaintainSlots: maintain_slots,
     effects.SetGate: set_gate,
     effects.WriteRecord: write_record,
+    effects.Refresh: refresh,
     effects.Restart: restart,
     effects.StopAndStart: stop_and_start,
 }

@@ -28,6 +28,7 @@ _FIRST = (
     "spares",
     "gate",
     "safeguards",
+    "derived",
     "lease",
     "dead_man",
     "last_error",

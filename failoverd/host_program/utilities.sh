@@ -127,6 +127,16 @@ probe_sync() {
 	esac
 }
 
+# slot_room_mb DIRECTORY: print how much more WAL replication slots may retain there: half of the free
+# space, but at least 64 MB. Without a free inode, no space is usable. Fail if the size is unknown.
+slot_room_mb() {
+	# shellcheck disable=SC2046 # split into fields
+	set -- $(stat -f -c '%c %d %b %a %S' "$1/" 2>/dev/null)
+	[ "$#" = 5 ] && [ "$3" != 0 ] || return 1
+	set -- "$(($1 > 0 && $2 == 0 ? 0 : $4 * $5 / 2097152))"
+	echo "$(($1 > 64 ? $1 : 64))"
+}
+
 # read_bytes COUNT: copy COUNT bytes from standard input, and leave the rest there for the next
 # reader. BusyBox's `head` would consume more than it prints.
 read_bytes() {

@@ -252,8 +252,10 @@ class NodeProbe:
         addresses: NodeAddresses | None = None,
         *,
         is_left_out: bool = False,
+        passfile_arguments: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
         self.name = name
+        self._passfile_arguments = passfile_arguments
         self._is_left_out = is_left_out
         self._detected_for_start: str | None = None
         """The postmaster start time at which the server's paths were last detected, if ever.
@@ -540,7 +542,7 @@ class NodeProbe:
         """
         arguments = {
             **self._arguments,
-            **({"free_space": "yes"} if attention.is_primary else {}),
+            **({"free_space": "yes"} if attention.is_primary else self._passfile_arguments()),
             **({"explain_stall": "yes"} if attention.explains_stall else {}),
         }
         if not attention.in_doubt:
@@ -577,7 +579,8 @@ class NodeProbe:
             return report
         if not (report.facts and latest.facts) or latest.facts.missing_safeguards is not None:
             return host
-        facts = replace(latest.facts, missing_safeguards=report.facts.missing_safeguards)
+        missing, outdated = report.facts.missing_safeguards, report.facts.outdated
+        facts = replace(latest.facts, missing_safeguards=missing, outdated=outdated)
         return replace(latest, facts=facts)
 
     def _latest_host_report(self, host: HostReport | None) -> HostReport | None:

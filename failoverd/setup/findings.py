@@ -38,7 +38,8 @@ class Server:
     """The reason why the server cannot be set up, or "" if it can."""
     pid: str = ""
     """The process ID of the postmaster."""
-    wal_free_mb: str = "0"
+    slot_room_mb: str = ""
+    """How much more WAL its replication slots may retain, or "" if the free space is unknown."""
     failed_upgrade: str = ""
     """The log directory of a pg_upgrade that has left this server incomplete, or ""."""
 

@@ -1,6 +1,6 @@
 # Prints facts about the host and its PostgreSQL servers as name=value lines, and changes nothing.
-# Root sees all servers, and other users see only their own. steps/server.sh and steps/sshd.sh
-# must be prepended.
+# Root sees all servers, and other users see only their own. steps/server.sh, steps/sshd.sh
+# and the functions that it uses of host_program/utilities.sh must be prepended.
 set -u
 LC_ALL=C PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin PGCONNECT_TIMEOUT=5
 export LC_ALL PATH PGCONNECT_TIMEOUT
@@ -115,7 +115,7 @@ for process in /proc/[0-9]*; do
 	say socket_dir "$socket_dir"
 	owner=$(stat -L -c %U "$process/cwd")
 	say owner "$owner"
-	say wal_free_mb "$(($(stat -f -c '%a * %S' "$process/cwd/pg_wal/" || echo 0) / 1048576))"
+	say slot_room_mb "$(slot_room_mb "$process/cwd/pg_wal")"
 	say home "$(getent passwd "$owner" | cut -d : -f 6)"
 	# Use the unit only if the postmaster is its main process. A server started by hand runs in sshd's
 	# unit, which must not be stopped.

@@ -10,6 +10,7 @@ from pathlib import Path
 import asyncssh
 
 from failoverd.config.grants import verifier
+from failoverd.host_program.program import utilities_for
 from failoverd.setup.findings import Found, read_host
 from failoverd.setup.hosts import Answer, SetupError, Shell
 from failoverd.setup.plan import Secrets
@@ -30,6 +31,7 @@ def look_at(shell: Shell, roles: Sequence[str]) -> Found:
     Raises SetupError if the inspection fails.
     """
     program = "".join(file.read_text() for file in _INSPECTION_SCRIPTS)
+    program = utilities_for(program) + program
     result = shell.run(f"ROLES={shlex.quote(','.join(roles))}\n{program}")
     if result.status != 0:
         raise SetupError(f"cannot inspect {shell.called}: {result.complaint}")

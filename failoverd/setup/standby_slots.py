@@ -14,7 +14,6 @@ from failoverd.setup.findings import Member, streams_from
 from failoverd.setup.steps import RELOAD, Step, sql_step
 from failoverd.text import sql_literal, typed_size
 
-SMALLEST_LIMIT_MB = 64
 LIMIT_RECORD = "max_slot_wal_keep_size.record"
 
 
@@ -23,9 +22,9 @@ def slot_steps(servers: Sequence[Member]) -> Iterator[Step]:
     primary = servers[0]
     standbys = [standby for standby, obstacle in _without_slot(servers) if not obstacle]
     backlog_mb = primary.server.sql["unlimited_slots_mb"]
-    if standbys and backlog_mb is not None:
-        # This is the limit that a failover sets (bound_slots in host_program/archive.sh).
-        limit_mb = max(SMALLEST_LIMIT_MB, int(primary.server.wal_free_mb) // 2) + backlog_mb
+    if standbys and backlog_mb is not None and primary.server.slot_room_mb:
+        # From here on, the daemon keeps the limit current (host_program/derived.sh).
+        limit_mb = backlog_mb + int(primary.server.slot_room_mb)
         purpose = "a slot is invalidated before it fills the disk"
         yield _record_step(primary, limit_mb)
         yield _setting_step(primary, "max_slot_wal_keep_size", typed_size(limit_mb << 20), purpose)

@@ -39,6 +39,7 @@ from failoverd.core.facts.cluster import (
     Timeline,
     TimelineHistory,
 )
+from failoverd.core.facts.derived import Derived
 from failoverd.core.facts.safeguards import Safeguard
 from failoverd.host_program.program import program
 from failoverd.transport.bounded_reader import BoundedReader
@@ -525,6 +526,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             missing_safeguards=_missing_safeguards(answer),
             is_half_overwritten=answer.field("half_overwritten") == "yes",
             has_archive=answer.field("has_archive") == "yes",
+            outdated=frozenset(d for d in Derived if d in answer.fields.get("outdated", ())),
             is_restoring=answer.field("restoring") == "yes",
             is_host_shutting_down=answer.field("shutting_down") == "yes",
             guard_predates_boot=answer.field("guard_predates_boot") == "yes",

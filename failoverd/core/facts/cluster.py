@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NewType
 
+from failoverd.core.facts.derived import Derived
 from failoverd.core.facts.safeguards import Safeguard
 from failoverd.core.facts.storage import stored
 
@@ -480,6 +481,8 @@ class HostFacts:
     """Whether a rewind or a copy has begun to replace the data, and has not finished."""
     has_archive: bool = stored(False, added=True)
     """Whether the server is a standby or was shut down, and is seen to have a restore_command."""
+    outdated: frozenset[Derived] = stored(frozenset(), added=True)
+    """What failoverd has derived there and must refresh. Only a routine probe looks for it."""
 
     @property
     def log_quote(self) -> str:

@@ -146,6 +146,9 @@ TRAITS: Mapping[type[effects.Effect], EffectTraits] = {
     effects.WriteRecord: EffectTraits(
         "record on its host that {node} is the primary",
         Queue.DEAD_MAN, Awaited.BY_JOB, Starts.NEVER),
+    effects.Refresh: EffectTraits(
+        "update the slot limit or the password file of {node}",
+        Queue.NONE, Awaited.BY_JOB, Starts.NEVER),
     effects.Restart: EffectTraits(
         "start {node}",
         Queue.SERVER, Awaited.BY_JOB, Starts.AND_WAITS),

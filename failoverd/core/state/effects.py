@@ -22,6 +22,7 @@ from failoverd.core.facts.cluster import (
     TimelineHistory,
     WalEnd,
 )
+from failoverd.core.facts.derived import Derived
 from failoverd.core.facts.storage import stored
 from failoverd.core.state.rebuild import RebuildRequest
 
@@ -388,6 +389,15 @@ class WriteRecord(OnNode):
 
 
 @dataclass(frozen=True, slots=True)
+class Refresh(OnNode):
+    """Replace a value or a file that failoverd has derived on a host, and that is outdated."""
+
+    subject: Derived
+    period: int
+    """A number that rises with time, so that a failed request is repeated."""
+
+
+@dataclass(frozen=True, slots=True)
 class Restart(OnNode):
     """Start a server that is down, in the role that it had before.
 
@@ -457,6 +467,7 @@ Effect = (
     | Checkpoint
     | SetGate
     | WriteRecord
+    | Refresh
     | Restart
     | StopAndStart
 )

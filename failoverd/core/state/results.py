@@ -247,6 +247,9 @@ class RecordWritten(Answer):
     """The primary's host has stored its timeline, its peers and the login for them."""
 
 
+class Refreshed(Answer): ...
+
+
 class GateSet(Answer):
     """The start gate was opened or closed, and the change is stored on the host's disk."""
 
@@ -357,6 +360,7 @@ Result = (
     | Checkpointed
     | GateSet
     | RecordWritten
+    | Refreshed
     | Restarted
     | EffectFailed
 )
@@ -394,6 +398,7 @@ ANSWERS: Mapping[type[Result], str] = {
     Checkpointed: "Checkpointed",
     GateSet: "GateSet",
     RecordWritten: "RecordWritten",
+    Refreshed: "Refreshed",
     Restarted: "Restarted",
     EffectFailed: "EffectFailed",
 }

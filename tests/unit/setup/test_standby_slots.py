@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import subprocess
 from dataclasses import replace
 
 import pytest
 
+from failoverd.host_program.program import utilities_for
 from failoverd.setup.standby_slots import slot_steps, slot_warnings
 from tests.support.inspected_hosts import pair, steps_for
 
@@ -15,13 +17,25 @@ SLOT = [("pg1", "the replication slot pg2"), ("pg2", "primary_slot_name = pg2")]
 
 def plan(*sql):
     primary, standby = pair(*sql)
-    primary = replace(primary, server=replace(primary.server, wal_free_mb="4096"))
+    primary = replace(primary, server=replace(primary.server, slot_room_mb="2048"))
     return [(step.node, step.title.partition(":")[0]) for step in slot_steps([primary, standby])]
 
 
 def test_limit_comes_first_and_spares_the_backlog_of_other_slots():
     limit = [("pg1", RECORD), ("pg1", "max_slot_wal_keep_size = 2148MB")]
     assert plan({"unlimited_slots_mb": 100}) == [*limit, *SLOT]
+
+
+@pytest.mark.parametrize(
+    ("file_system", "room_mb"),
+    [("9 5 999999 524288 4096", "1024"), ("0 0 999999 524288 4096", "1024"),
+     ("9 5 999999 100 4096", "64"), ("9 0 999999 524288 4096", "64"),
+     ("0 0 0 0 4096", ""), ("", "")],
+)  # fmt: skip
+def test_slots_get_half_of_the_usable_space(file_system, room_mb):
+    script = f"{utilities_for('slot_room_mb')}stat() {{ echo {file_system}; }}; slot_room_mb /"
+    result = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False)
+    assert result.stdout.strip() == room_mb
 
 
 @pytest.mark.parametrize(

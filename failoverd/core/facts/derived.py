@@ -1,0 +1,14 @@
+"""What failoverd derives on a database host, and must keep current (host_program/derived.sh)."""
+
+from __future__ import annotations
+
+import enum
+
+
+class Derived(enum.StrEnum):
+    """The host program reports these values, and the journal stores them."""
+
+    SLOT_LIMIT = "slot_limit"
+    """failoverd's own `max_slot_wal_keep_size`, which depends on the free space."""
+    PASSFILE = "passfile"
+    """A standby's copy of the replication password."""

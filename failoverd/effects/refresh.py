@@ -1,0 +1,77 @@
+"""Bring a node's slot limit or password file up to date (host_program/derived.sh)."""
+
+from __future__ import annotations
+
+from failoverd.config.conninfo import NotUnderstood, parse_conninfo
+from failoverd.config.files import SecretMissing
+from failoverd.config.policy import password
+from failoverd.core.facts.derived import Derived
+from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginPurpose
+from failoverd.core.state.effects import Refresh
+from failoverd.core.state.results import Refreshed
+from failoverd.effects.conninfo import passfile_line
+from failoverd.effects.context import Attempt, EffectContext, Node
+from failoverd.effects.credentials import try_login
+from failoverd.effects.logins import TrialLogin
+from failoverd.effects.repoint import CONNINFO, own_setting
+from failoverd.text import size
+
+LIMIT_S = 6.0
+
+
+async def refresh(effect: Refresh, context: EffectContext) -> Refreshed:
+    """Replace what is outdated. The host decides again, so this is safe to repeat."""
+    attempt = Attempt(context, effect.node, "not_refreshed", effect.epoch)
+    replace = _refresh_limit if effect.subject is Derived.SLOT_LIMIT else _refresh_passfile
+    return Refreshed(attempt.evidence(await replace(attempt)))
+
+
+def passfile_arguments(node: Node) -> dict[str, str]:
+    """Return the arguments with which a host compares its password file, if there is a password."""
+    return _passfile_arguments(node, _replication_password(node))
+
+
+def _passfile_arguments(node: Node, secret: str) -> dict[str, str]:
+    if node.replication is None or not secret:
+        return {}
+    return {"role": node.replication.user, "secret_passfile": passfile_line(secret)}
+
+
+def _replication_password(node: Node) -> str:
+    try:
+        return (node.replication and password(node.replication)) or ""
+    except SecretMissing:
+        return ""  # The check `rejoin_login` reports that.
+
+
+async def _refresh_limit(attempt: Attempt) -> str:
+    answer = attempt.done(await attempt.act_now("refresh_limit", LIMIT_S))
+    if (limit_mb := answer.number("slots_keep_mb")) is None:
+        return f"max_slot_wal_keep_size on {attempt.name} was left as it is"
+    return (
+        f"Set max_slot_wal_keep_size on {attempt.name} to {size(limit_mb << 20)}, because the free"
+        " space for WAL has changed"
+    )
+
+
+async def _refresh_passfile(attempt: Attempt) -> str:
+    """Give a standby the new password, but only after its upstream has accepted it.
+
+    An operator may replace failoverd's file before changing the role's password.
+    """
+    current = attempt.done(await attempt.ask("upstream", LIMIT_S))
+    try:
+        own = parse_conninfo(own_setting(CONNINFO, None, current))
+    except NotUnderstood as error:
+        raise attempt.not_done(str(error)) from None
+    secret = _replication_password(attempt.node)
+    login = TrialLogin(LoginPurpose.RECONNECT, None, {**own, "password": secret})
+    trial = await try_login(attempt, login)
+    if trial is None or trial.outcome is not LoginOutcome.OK:
+        why = "its host did not finish the trial" if trial is None else trial.error
+        raise attempt.not_done(f"it cannot log in with the new replication password ({why})")
+    arguments = _passfile_arguments(attempt.node, secret)
+    answer = attempt.done(await attempt.act_now("refresh_passfile", LIMIT_S, **arguments))
+    if answer.field("verdict") != "refreshed":
+        return f"The password file of {attempt.name} was left as it is"
+    return f"Stored the new replication password on {attempt.name}"
