@@ -68,6 +68,7 @@ from failoverd.setup.reinstall import reinstall_safeguards, update_survivors
 from failoverd.setup.replacement import (
     Replacement,
     other_monitors,
+    own_addresses,
     refuse_new_passwords,
     unknown_passwords,
     wait_until_disarmed,
@@ -952,10 +953,15 @@ def _replacement(
     live = live_daemons(servers) if others else []
     lost = []
     for address in (address for address in others if address not in live):
-        wanted.say(f"A failoverd at {address} has access to the cluster, but is not monitoring it.")
+        text = f"A failoverd at {address} has access to the cluster, but is not monitoring it."
+        question = "Is it gone for good?"
+        if address in own_addresses(servers):
+            text = "An earlier SSH key from this host's address still has access to the cluster."
+            question = "Revoke it?"
+        wanted.say(text)
         if not wanted.asks:
             wanted.say("To revoke its access, run this at a terminal: failoverd setup")
-        elif _ask(wanted, "Is it gone for good?", default=False):
+        elif _ask(wanted, question, default=False):
             lost.append(address)
     return Replacement(hosts, lost)
 

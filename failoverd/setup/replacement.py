@@ -1,5 +1,7 @@
 """Lets `failoverd setup` take over from a lost monitor, the host of an earlier failoverd.
 
+The same steps apply an SSH key or a password that an operator has replaced on this host.
+
 All daemons of a cluster share the roles' passwords, and each has its own SSH key and pg_hba.conf
 rule. Passwords are therefore replaced only if this host lacks them and no daemon is at work.
 """
@@ -8,7 +10,7 @@ from __future__ import annotations
 
 import shlex
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from failoverd.config.grants import has_password
@@ -34,19 +36,22 @@ class Replacement:
     addresses: Sequence[str] = ()
     """The addresses of the lost monitors. This host's is among them if it had another key."""
     roles: Sequence[str] = ()
-    """The roles that get a new password."""
+    """The roles that get the passwords in this host's files, which may have to be created."""
 
     @property
     def notice(self) -> Iterator[str]:
         """Yield the lines that tell the operator what the confirmation means."""
-        if self.addresses:
+        own = own_addresses(host.member for host in self.hosts)
+        if others := [address for address in self.addresses if address not in own]:
             yield (
-                f"This replaces the failoverd at {listed(self.addresses)}, which is not"
+                f"This replaces the failoverd at {listed(others)}, which is not"
                 " monitoring the cluster,\nand revokes its access. Continue only if it is gone for"
                 " good."
             )
+        if own.intersection(self.addresses):
+            yield "This revokes the earlier SSH key from this host's address."
         if self.roles:
-            yield f"{they(self.roles, 'gets', 'get')} a new password."
+            yield f"The password of {listed(self.roles)} is changed to the one in this host's file."
         if self.roles and (absent := self._absent_nodes()):
             yield (
                 f"Setup cannot update {listed(absent)}, which pg_hba.conf admits for replication."
@@ -124,6 +129,13 @@ def refuse_new_passwords(
     members: Sequence[Member], roles: Sequence[str], live: Sequence[str]
 ) -> None:
     """Raise SetupError if new passwords would lock out a daemon or a standby."""
+    if live and own_addresses(members).issuperset(live):
+        raise SetupError(
+            f"this host's password for {listed(roles)} is not the one that the servers have, and a"
+            " failoverd at this host's address is monitoring the cluster. Nothing was changed.\n"
+            "To change that password, stop the daemon first: systemctl stop failoverd &&"
+            " failoverd setup"
+        )
     if live:
         raise SetupError(
             f"a failoverd at {listed(live)} is monitoring this cluster, and this host does not have"
@@ -160,6 +172,11 @@ def wait_until_disarmed(primary: Installed, say: Callable[[str], None]) -> None:
         f" Nothing was changed.\nIf none is running, run this on {member.name}, then try again:"
         f"\n  {release}"
     )
+
+
+def own_addresses(members: Iterable[Member]) -> set[str]:
+    """Return the addresses from which the database hosts see this host."""
+    return {member.host.machine.seen_from for member in members}
 
 
 def _own_address(host: Installed) -> str:

@@ -134,6 +134,15 @@ def test_own_key_and_address_are_no_other_monitor():
     assert other_monitors([Installed(member, monitor_at("192.0.2.1", OLD_KEY))], KEY) != []
 
 
+def test_replaced_secrets_of_this_host_are_not_called_a_lost_monitor():
+    hosts = [Installed(member, monitor_at("192.0.2.1", OLD_KEY)) for member in pair()]
+    key, password, *_ = Replacement(hosts, other_monitors(hosts, KEY), ["failoverd"]).notice
+    assert key == "This revokes the earlier SSH key from this host's address."
+    assert password == "The password of failoverd is changed to the one in this host's file."
+    with pytest.raises(SetupError, match=r"systemctl stop failoverd && failoverd setup$"):
+        refuse_new_passwords(pair(), ["failoverd"], ["192.0.2.1"])
+
+
 def test_revoking_a_key_at_its_old_address_keeps_it_at_the_new_one(tmp_path):
     file, member = tmp_path / "keys", pair()[0]
     old, new = (monitor_at(address, KEY)["key"][0] for address in ("192.0.2.9", "192.0.2.1"))
