@@ -39,7 +39,8 @@ version=$(($(dpkg-query --show --showformat '${{Version}}' lab-libc 2>/dev/null 
 rm -rf {REPOSITORY}
 mkdir -p {REPOSITORY}/tree/DEBIAN
 cd {REPOSITORY}
-[ "$version" = 1 ] || cp -p --parents /lib/*-linux-gnu/libc.so.6 tree
+library=$(echo /lib/*-linux-gnu/libc.so.6)
+[ "$version" = 1 ] || install -D "$library" "tree$library"
 cat >tree/DEBIAN/control <<END
 Package: lab-libc
 Version: $version
