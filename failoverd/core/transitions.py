@@ -305,10 +305,11 @@ def electing(
             effect=effects.Freeze(node=node) | effects.ReadSettings(node=node),
             result=results.EffectFailed() as f,
         ) if visit == machine.visit:
-            if f.reason == results.STALE_EPOCH and (
-                again := with_next_epoch(state, machine, policy)
-            ):
-                return again
+            if f.reason == results.STALE_EPOCH:
+                # Another daemon may promote that standby, so none of the others is elected.
+                why = f"{node} refuses this failover: {f.evidence.sentence}"
+                again = with_next_epoch(state, machine, policy)
+                return again or go_back(state.proof, BlockReason.NO_CANDIDATE, why, machine)
             state = replace(state, failed={**state.failed, node: f.evidence.sentence})
         case Replied(effect=effects.FreezeKeeper()):
             proof = checked_against_keeper(state.proof, machine)

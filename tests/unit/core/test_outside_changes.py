@@ -188,6 +188,15 @@ def test_stale_epoch_refusal_thaws_standbys():
     assert daemon.asked(Freeze) == []
 
 
+def test_no_standby_is_promoted_if_another_daemon_has_frozen_one():
+    daemon = crashed(TRIO).fenced()
+    for ask in daemon.asked(ReadSettings):
+        daemon.happens(Replied(daemon.machine.visit, ask, SettingsRead(OWN, WORDS)))
+    refused = daemon.asked(Freeze)[0]
+    daemon.happens(Replied(daemon.machine.visit, refused, EffectFailed(STALE_EPOCH, WORDS)))
+    assert isinstance(daemon.state, Reverting)
+
+
 def test_only_manual_failover_retries_with_higher_epoch():
     stale = EffectFailed(STALE_EPOCH, WORDS)
     automatic = crashed().answered(Fence, stale)
