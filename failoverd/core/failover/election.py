@@ -405,6 +405,8 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
         for guarantee in _guarantees_to_honor(memory)
         if (holders := _guarantee_holders(guarantee, view, memory, confirmed, terms.keeper))
     ]
+    if policy.synchronous_strict and memory.is_presumed and not guarantees:
+        guarantees = [_configured_holders(memory, policy, confirmed, terms.keeper)]
     promised = frozenset(name for guarantee in guarantees for name in guarantee.promised)
     ranked: list[CandidateRank] = []
     servers = {n: view.report(n).server or view.report(n).last_server for n in positions}
@@ -793,6 +795,22 @@ def _guarantees_to_honor(memory: Memory) -> list[SyncGuarantee]:
         return []
     pending = [SyncGuarantee(current.pending, current.synchronous)] if current.pending else []
     return [*reversed(current.history), *pending]
+
+
+def _configured_holders(
+    memory: Memory, policy: Policy, positions: Mapping[NodeName, Lsn], keeper: KeptWal | None
+) -> _GuaranteeHolders:
+    """Return the receivers that `strict` could have named on a primary that was never seen."""
+    standbys = {n for n, node in policy.nodes.items() if n != memory.primary and not node.never}
+    receivers = sorted({*standbys, KEEPER} if policy.keeper else standbys)
+    available = {node: positions[node] for node in standbys & positions.keys()}
+    available |= {} if keeper is None else {KEEPER: keeper.end}
+    description = (
+        "may lack acknowledged commits, since each had to reach only"
+        f" {policy.synchronous_count} of {listed(receivers)}"
+    )
+    needed = max(1, len(receivers) - policy.synchronous_count + 1)
+    return _GuaranteeHolders(description, needed, available, frozenset(standbys), keeper)
 
 
 def _guarantee_holders(

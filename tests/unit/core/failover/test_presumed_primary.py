@@ -110,7 +110,7 @@ LATER_KEEPER = KeeperReport(KeeperState.STREAMING, kept(HERE + 500, timeline=2))
     [
         (LATER_KEEPER, gone(), "can lose acknowledged commits"),
         (LATER_KEEPER, None, "The keeper has 500 bytes more"),
-        (KeeperReport(KeeperState.FAILING, None), gone(), "only pg1 or the keeper has"),
+        (KeeperReport(KeeperState.FAILING, None), gone(), "even synchronous ones"),
     ],
 )
 def test_keepers_wal_is_not_given_up_without_a_stated_risk(report, first, risk):
