@@ -33,6 +33,9 @@ class Oracle:
     _withdrawn_leases: set[str] = field(default_factory=set[str])
     """The leases that a daemon has asked to disarm. Nobody can tell whether that has arrived."""
     _lives_at_arming: dict[str, list[object]] = field(default_factory=dict[str, list[object]])
+    _directories_at_arming: dict[str, dict[NodeName, int]] = field(
+        default_factory=dict[str, dict[NodeName, int]]
+    )
     _boots_at_arming: dict[str, int] = field(default_factory=dict[str, int])
 
     def __post_init__(self) -> None:
@@ -46,6 +49,8 @@ class Oracle:
             if host.lease and host.lease.name not in self._lives_at_arming:
                 self._lives_at_arming[host.lease.name] = self._lives()
                 self._boots_at_arming[host.lease.name] = host.boot
+                directories = {server.name: server.directory for server in self.world.servers()}
+                self._directories_at_arming[host.lease.name] = directories
 
     def _lives(self) -> list[object]:
         return [d.life for d in self.daemons if d.alive]
@@ -221,7 +226,12 @@ class Oracle:
             return False  # The host was lost with its answer, so nobody can tell that it is armed.
         if lease.mode == "bare" and self._lives_at_arming.get(lease.name) != self._lives():
             return False  # It does not survive a reboot, which a new daemon cannot rule out.
-        witnesses = (self.world.hosts[name] for name in lease.witnesses)
+        witnesses = [self.world.hosts[name] for name in lease.witnesses]
+        directories = self._directories_at_arming.get(lease.name, {})
+        if any(
+            directories.get(w.name, w.server.directory) != w.server.directory for w in witnesses
+        ):
+            return False  # A rebuild has deleted the marker, without which there is no proof.
         return all(witness.up and witness.server.postmaster for witness in witnesses)
 
     def _why_loss_is_unbounded(self, d: Daemon, primary: Host) -> Iterator[str]:
