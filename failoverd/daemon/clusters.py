@@ -21,7 +21,7 @@ from failoverd.api.page import MANY_CLUSTERS
 from failoverd.config.daemon_section import Daemon
 from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
-from failoverd.config.models import Cluster, Configuration
+from failoverd.config.models import Cluster, Configuration, HealthChecks
 from failoverd.config.pitfalls import pitfalls
 from failoverd.config.policy import (
     certificate_files,
@@ -66,6 +66,7 @@ from failoverd.daemon.end_to_end import ChangedResult
 from failoverd.daemon.journaled_machine import StepDone
 from failoverd.daemon.keeper_orders import KeeperSetup, host_id
 from failoverd.daemon.leadership import LeadershipSetup, leadership_document
+from failoverd.daemon.maintained_settings import dropped_settings
 from failoverd.daemon.notifications import (
     Notifications,
     StepNotices,
@@ -78,6 +79,7 @@ from failoverd.daemon.notifications import (
 from failoverd.daemon.poll_schedule import SharedResources, sleep_until_beat
 from failoverd.daemon.readiness import ReadinessMonitor
 from failoverd.daemon.reporting_errors import ReportingErrors
+from failoverd.daemon.setting_records import Removals, SettingRecords, why_not_dropped
 from failoverd.daemon.single_instance import WatchedAlready, WatchedClusters
 from failoverd.daemon.supervisor import LET_GO_WITHIN_S, ClusterSetup, Supervisor
 from failoverd.daemon.verdict_watch import VerdictWatch
@@ -114,6 +116,9 @@ LAG_EVERY_S = 1.0
 JOURNAL_STEP_S, JOURNAL_PAUSE_S = 0.05, 10.0
 """Delay between journal maintenance steps, and the delay after a step that found no work."""
 
+FRESH_PROBES_S = 3.0
+"""How long a reload waits for the probes to show that an operator has just undone a setting."""
+
 STALLED_S = 30.0
 READINESS = "readiness"
 """The value of the `kind` field in log lines about readiness checks.
@@ -131,6 +136,7 @@ class Clusters:
         self._configuration = configuration
         self._path = path
         self._file = ConfigurationFile(path, configuration)
+        self._records = SettingRecords(configuration)
         self._journal = journal
         journal.alert = log.logger().error
         self._metrics = metrics
@@ -228,10 +234,13 @@ class Clusters:
         return symptoms(metrics.machine, metrics.ongoing)
 
     async def _daemon_host_readiness(self, name: str) -> DaemonHostReadiness:
-        settings = self._configuration.daemon
+        settings, watched = self._configuration.daemon, self.supervisors[name]
         files = certificate_files(settings, self._section_of(name))
         readiness = await daemon_host_readiness(settings.state_dir, files, in_daemon=True)
-        return await self._file.compare(name, readiness)
+        removed = await asyncio.to_thread(
+            self._records.refresh, name, watched.machine, watched.policy
+        )
+        return await self._file.compare(name, replace(readiness, removed_settings=removed))
 
     def _section_of(self, name: str) -> Cluster:
         """Return a cluster's configuration, even while a reload is removing the cluster."""
@@ -240,6 +249,7 @@ class Clusters:
     async def run(self) -> None:
         """Monitor all clusters, and return when the monitoring of every one has stopped."""
         self._log_pitfalls()
+        self._records.warn_of_abandoned_clusters()
         self._end_keepers_of_removed_clusters()
         async with asyncio.TaskGroup() as group:
             background = [
@@ -275,11 +285,12 @@ class Clusters:
     def _balancer_checks(self, name: str) -> Work:
         """Return a function that answers load balancers' agent and health checks for a cluster."""
         section, machine = self._section_of(name), functools.partial(self.machine_of, name)
+        checks = section.health_checks or self._records.lingering_checks.get(name)
 
         async def serve() -> None:
             async with asyncio.TaskGroup() as group:
                 group.create_task(serve_agent_checks(ports_of(section), machine))
-                group.create_task(serve_health_checks(section.health_checks, machine))
+                group.create_task(serve_health_checks(checks, machine))
 
         return serve
 
@@ -393,7 +404,9 @@ class Clusters:
             ]
         except (ConfigurationErrors, JournalError) as error:
             return str(error)
-        refused = self._reload_refusal(configuration, diff)
+        removals = await asyncio.to_thread(self._records.removals, configuration)
+        trap = await self._trap_left_by(removals, configuration)
+        refused = self._reload_refusal(configuration, diff) or trap
         if refused is not None:
             return refused
         setups = {
@@ -411,10 +424,22 @@ class Clusters:
         for name, setup in setups.items():
             self.supervisors[name].reload(setup)
         log.logger().info(f"configuration reloaded: {diff}")
-        await self._move_balancer_checks(diff.changed, before)
+        lingering = self._records.lingering_checks
+        await asyncio.to_thread(self._records.update, configuration, diff.removed)
+        await self._move_balancer_checks(before, lingering)
         await self._remove(diff.removed)
         self._log_pitfalls()
         return None
+
+    async def _trap_left_by(self, removals: Removals, configuration: Configuration) -> str | None:
+        """Return why these settings cannot be removed yet, or None."""
+        deadline = clock.monotonic() + FRESH_PROBES_S
+        while True:
+            machines = {name: self.machine_of(name) for name in self._configuration.clusters}
+            refusal = why_not_dropped(removals, self._configuration, configuration, machines)
+            if refusal is None or clock.monotonic() >= deadline:
+                return refusal
+            await asyncio.sleep(FRESH_PROBES_S / 15)
 
     def _log_pitfalls(self) -> None:
         for warning in pitfalls(self._configuration, self._path):
@@ -434,10 +459,14 @@ class Clusters:
         machines = {name: self.machine_of(name) for name in diff.removed}
         return why_not_removed(diff.removed, machines)
 
-    async def _move_balancer_checks(self, names: tuple[str, ...], before: Configuration) -> None:
-        for name in names:
-            old, new = before.clusters[name], self._section_of(name)
-            if (ports_of(old), old.health_checks) != (ports_of(new), new.health_checks):
+    async def _move_balancer_checks(
+        self, before: Configuration, lingering: Mapping[str, HealthChecks]
+    ) -> None:
+        for name, new in self._configuration.clusters.items():
+            old = before.clusters.get(name, new)
+            served = ports_of(old), old.health_checks, lingering.get(name)
+            wanted = ports_of(new), new.health_checks, self._records.lingering_checks.get(name)
+            if served != wanted and not self._stopping:
                 await self._tasks.replace_agent_checks(name, self._balancer_checks(name))
 
     async def _remove(self, names: tuple[str, ...]) -> None:
@@ -548,6 +577,9 @@ class Clusters:
             section = self._section_of(cluster)
             setup = self._cluster_setup(cluster, section, after.memory)
             self.supervisors[cluster].reload(setup)
+        has_peers = self._configuration.daemon.leadership.kind != "none"
+        if has_peers and isinstance(before.state, Starting):
+            self._records.inherit(cluster, dropped_settings(before, after))
         arrived = isinstance(before.state, Starting) and not isinstance(after.state, Starting)
         if arrived:
             self._tasks.arrived(cluster)

@@ -6,7 +6,6 @@ failoverd wrote, because without the daemon nobody would drop a lost standby fro
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterator, Sequence
 
 from failoverd.config.daemon_section import Daemon
@@ -15,7 +14,7 @@ from failoverd.config.policy import to_policy
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.keeper import KEEPER, is_keeper
 from failoverd.core.facts.sync_guarantee import parse_setting
-from failoverd.core.failover.sync_setting import strict_receivers
+from failoverd.core.failover.sync_setting import is_in_own_format, strict_receivers
 from failoverd.setup.findings import Member
 from failoverd.setup.hosts import SetupError
 from failoverd.setup.step_kinds import Kind
@@ -23,7 +22,6 @@ from failoverd.setup.steps import RELOAD, Step, server_arguments, sql_step
 from failoverd.text import shell_word, sql_identifier, sql_literal
 
 SETTING = "synchronous_standby_names"
-_DAEMONS_FORMAT = re.compile(r'ANY \d+ \("[^"]+"(, "[^"]+")*\)')
 
 
 def names_keeper(setting: str) -> bool:
@@ -47,7 +45,7 @@ def is_only_the_daemons(setting: str) -> bool:
 
 def clearing_step(member: Member, setting: str, *, is_managed: bool) -> Step | None:
     """Return the step whose undoing clears this value of postgresql.auto.conf, if failoverd's."""
-    if not (is_only_the_daemons(setting) or (is_managed and _DAEMONS_FORMAT.fullmatch(setting))):
+    if not (is_only_the_daemons(setting) or (is_managed and is_in_own_format(setting))):
         return None
     arguments = {
         **server_arguments(member), "path": f"{member.server.data_dir}/postgresql.auto.conf",

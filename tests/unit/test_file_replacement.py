@@ -44,7 +44,8 @@ EXCEPTIONS = {
         setup/health_responder.sh:* steps/health_responder.sh:share_role
         config_edit.py:load_text schema.py:lock_state_directory""",
     "They only print commands for the operator.": """
-        config/files.py:* redirect_rehearsal.py:* start_gate.py:* steps.py:host_program""",
+        config/files.py:* redirect_rehearsal.py:* start_gate.py:* steps.py:host_program
+        maintained_settings.py:*""",
 }
 """Maps a reason to the FILE:FUNCTION patterns that may change files in their own way."""
 

@@ -12,6 +12,7 @@ again while too few others keep up.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Sequence
 
 from failoverd.core.facts.cluster import NodeName
@@ -115,3 +116,8 @@ def setting_at_promotion(machine: Machine, policy: Policy, candidate: NodeName) 
 
 def format_setting(count: int, names: Sequence[str]) -> str:
     return f"ANY {count} ({', '.join(map(sql_identifier, names))})" if count and names else ""
+
+
+def is_in_own_format(setting: str) -> bool:
+    """Return whether a value is spelled exactly as `format_setting` spells it."""
+    return re.fullmatch(r'ANY \d+ \("[^"]+"(, "[^"]+")*\)', setting) is not None

@@ -18,6 +18,7 @@ from failoverd.core.readiness import keeper_checks as keeper
 from failoverd.core.readiness import name_checks, neighbor_checks, site_checks, slot_survival
 from failoverd.core.readiness import recovery_checks as recovery
 from failoverd.core.readiness import rehearsal_checks as rehearsal
+from failoverd.core.readiness import removal_checks as removal
 from failoverd.core.readiness import role_checks as role
 from failoverd.core.readiness import server_checks as server
 from failoverd.core.readiness import session_checks as session
@@ -33,7 +34,7 @@ ROWS: tuple[Row, ...] = (
     *name_checks.ROWS, *host.REACH_ROWS, *host.HOST_ROWS, *server.ROWS, *standby.ROWS,
     *difference.ROWS,    *unreplicated.ROWS, *slot_survival.ROWS, *rehearsal.ROWS, *role.ROWS,
     *cluster.ROWS, *session.ROWS, *keeper.ROWS, *client.ROWS, *recovery.ROWS, *site_checks.ROWS,
-    *neighbor_checks.ROWS,
+    *neighbor_checks.ROWS, *removal.ROWS,
 )  # fmt: skip
 
 NAMES = tuple(row.judge.__name__ for row in ROWS)

@@ -28,6 +28,7 @@ from failoverd.core.readiness.comparison.difference import Comparison
 from failoverd.core.readiness.concerns import Concern, Weight
 from failoverd.core.readiness.end_to_end import EndToEndFindings
 from failoverd.core.readiness.fixes import Fix
+from failoverd.core.readiness.maintained_setting import MaintainedSetting
 from failoverd.core.readiness.neighbors import NO_NEIGHBORS, Neighbors, ResponderReply
 from failoverd.core.readiness.recovery_time import FailoverTiming, Objective
 from failoverd.core.readiness.rehearsal_results import NodeRehearsal
@@ -324,6 +325,8 @@ class DaemonHostReadiness:
     """Describes changes to the configuration file that the running daemon has not loaded."""
     reload: str = "failoverd reload"
     """The command that makes the running daemon load the changed configuration file."""
+    removed_settings: tuple[MaintainedSetting, ...] = ()
+    """The settings that the daemon has maintained, and that its configuration now lacks."""
 
 
 @dataclass(frozen=True, slots=True)

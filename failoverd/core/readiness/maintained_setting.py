@@ -1,0 +1,48 @@
+"""A setting of the configuration file whose effect lasts after the setting is removed."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from failoverd.core.readiness.fixes import Fix
+
+
+class SettingKind(enum.StrEnum):
+    """The values are stored, and are the keys of the configuration file."""
+
+    SYNCHRONOUS = "synchronous"
+    LOGICAL_SLOTS = "logical_slots"
+    KEEPER = "keeper"
+    HEALTH_CHECKS = "health_checks"
+    REDIRECT = "redirect"
+
+
+@dataclass(frozen=True, slots=True)
+class MaintainedSetting:
+    """What must be known about a setting once the file lacks it. This is a stored format."""
+
+    kind: SettingKind
+    key: str
+    """The name of its record, which is unique within the cluster."""
+    route: str = ""
+    """What a redirect target maintains, such as "the virtual IP 192.0.2.100"."""
+    target: str = ""
+    """The name of that redirect target."""
+    undo: tuple[Fix, ...] = ()
+    """The commands that remove the route."""
+    directory: str = ""
+    """The keeper's directory."""
+    listen: str = ""
+    ports: Mapping[str, int] = field(default_factory=dict[str, int])
+    """The port of each node's health checks."""
+    record: str = ""
+    """The path from which this was read."""
+
+    def is_continued_by(self, other: MaintainedSetting) -> bool:
+        """Return whether both are one setting, although its target may be renamed or moved."""
+        if self.key == other.key:
+            return True
+        # Of another daemon's redirect target, only the name is known.
+        return self.route == other.route if self.route else "" != self.target == other.target

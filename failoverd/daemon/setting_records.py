@@ -1,0 +1,205 @@
+"""Remember which settings this daemon has maintained, so that it notices when one is removed.
+
+Each setting has a file in `state_dir/maintained/CLUSTER`. The file of a removed setting stays until
+nothing is left of its effect, or until an operator deletes it to accept what is left. The files are
+not in the journal, because each of several daemons has a configuration of its own.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import threading
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+
+from pydantic import TypeAdapter, ValidationError
+
+from failoverd import clock
+from failoverd.api.haproxy_agent import ports_of
+from failoverd.config.models import Configuration, HealthChecks
+from failoverd.config.policy import to_policy
+from failoverd.core.policy import Mode, Policy
+from failoverd.core.readiness.leftovers import leftover_of, refusal_text
+from failoverd.core.readiness.maintained_setting import MaintainedSetting, SettingKind
+from failoverd.core.state.machine import Machine
+from failoverd.daemon.maintained_settings import maintained_settings
+from failoverd.durable_file import create_directory, write_file
+from failoverd.observability import log
+from failoverd.text import listed, shell_word
+
+SETTLE_S = 10.0
+"""How long after a reload an action of the old configuration may still reach a server."""
+
+_SERVED_WHILE_OBSERVING = (SettingKind.KEEPER, SettingKind.HEALTH_CHECKS)
+_FORMAT = TypeAdapter(MaintainedSetting)
+
+Removals = Mapping[str, list[MaintainedSetting]]
+"""The settings that each cluster would lose."""
+
+
+class SettingRecords:
+    """The records of all clusters. Except for `inherit`, the methods use the disk, and block."""
+
+    def __init__(self, configuration: Configuration) -> None:
+        self._directory = configuration.daemon.state_dir / "maintained"
+        self._lock = threading.Lock()
+        self._inherited: dict[str, list[MaintainedSetting]] = {}
+        self.update(configuration)
+
+    def update(self, configuration: Configuration, released: Collection[str] = ()) -> None:
+        """Record a configuration that has taken effect. It lacks the `released` clusters."""
+        with self._lock:
+            self._current = _settings_by_cluster(configuration)
+            self._settled_at = clock.monotonic() + SETTLE_S
+            for name in released:
+                shutil.rmtree(self._directory / name, ignore_errors=True)
+            for name, cluster in configuration.clusters.items():
+                self._record(name, is_observing=cluster.failover.mode is Mode.OBSERVE)
+            self.lingering_checks = dict(self._lingering_checks(configuration))
+            """The removed health checks that are still answered, because a balancer may poll."""
+
+    def _record(self, cluster: str, *, is_observing: bool) -> None:
+        recorded, current = self._read(cluster), self._current[cluster]
+        keys = {setting.key for setting in current}
+        for setting in current:
+            earlier = [old for old in recorded if old.is_continued_by(setting)]
+            if earlier or not is_observing or setting.kind in _SERVED_WHILE_OBSERVING:
+                if setting not in (replace(old, record="") for old in earlier):
+                    self._write(cluster, setting)
+                _delete(old for old in earlier if old.key not in keys)
+
+    def _lingering_checks(self, configuration: Configuration) -> Iterator[tuple[str, HealthChecks]]:
+        taken: set[int] = set()
+        for cluster in configuration.clusters.values():
+            taken.update(port for _, port, _ in ports_of(cluster))
+            taken.update(cluster.health_checks.ports.values() if cluster.health_checks else ())
+        for name, cluster in configuration.clusters.items():
+            for old in self._removed(name):
+                ports = {
+                    n: p for n, p in old.ports.items() if n in cluster.nodes and p not in taken
+                }
+                if ports:
+                    yield name, HealthChecks.model_construct(listen=old.listen, ports=ports)
+
+    def removals(self, configuration: Configuration) -> Removals:
+        """Return the recorded settings that are in effect, and that a new configuration lacks."""
+        wanted = _settings_by_cluster(configuration)
+        with self._lock:
+            return {
+                name: [
+                    old
+                    for old in self._read(name)
+                    if _is_among(old, current) and not _is_among(old, wanted.get(name, ()))
+                ]
+                for name, current in self._current.items()
+            }
+
+    def inherit(self, cluster: str, settings: Iterable[MaintainedSetting]) -> None:
+        """Note another daemon's settings. They are written later, so that no failover waits."""
+        for setting in settings:
+            self._inherited.setdefault(cluster, []).append(setting)
+
+    def refresh(
+        self, cluster: str, machine: Machine, policy: Policy
+    ) -> tuple[MaintainedSetting, ...]:
+        """Return the cluster's removed settings, after forgetting those that have left nothing."""
+        with self._lock:
+            for setting in self._inherited.pop(cluster, ()):
+                if not _is_among(setting, self._read(cluster)):
+                    self._write(cluster, setting)
+            removed = self._removed(cluster)
+        # The keeper's disk may hang, which must not block a reload.
+        gone = [old for old in removed if old.directory and _is_missing(old.directory)]
+        with self._lock:
+            if clock.monotonic() >= self._settled_at and not machine.in_procedure:
+                gone += (
+                    s for s in removed if not leftover_of(s, machine.view, machine.memory, policy)
+                )
+            _delete(old for old in gone if not _is_among(old, self._current.get(cluster, ())))
+        return tuple(old for old in removed if old not in gone)
+
+    def warn_of_abandoned_clusters(self) -> None:
+        """Log what is left of the clusters that were removed while no daemon ran."""
+        for directory in sorted(self._directory.glob("*")):
+            if directory.name not in self._current and (recorded := self._read(directory.name)):
+                names = (old.route or f"`{old.kind}`" for old in recorded)
+                log.logger().warning(
+                    f"the cluster {directory.name} was removed from the configuration without"
+                    f" undoing {listed(names)} (docs/removing-settings.md). To dismiss this:"
+                    f" rm -r {shell_word(str(directory))}"
+                )
+
+    def _removed(self, cluster: str) -> list[MaintainedSetting]:
+        current = self._current.get(cluster, ())
+        return [old for old in self._read(cluster) if not _is_among(old, current)]
+
+    def _read(self, cluster: str) -> list[MaintainedSetting]:
+        recorded: list[MaintainedSetting] = []
+        for file in sorted((self._directory / cluster).glob("*")):
+            with contextlib.suppress(OSError, ValidationError):
+                setting = _FORMAT.validate_json(file.read_bytes())
+                if setting.key == file.name:  # Otherwise it is a draft that a crash has left.
+                    recorded.append(replace(setting, record=str(file)))
+        return recorded
+
+    def _write(self, cluster: str, setting: MaintainedSetting) -> None:
+        file = self._directory / cluster / setting.key
+        try:
+            create_directory(file.parent)
+            write_file(file, _FORMAT.dump_json(setting, exclude_defaults=True))
+        except OSError as error:
+            log.logger().warning(
+                f"{file} cannot be written ({error.strerror}), so a removal of `{setting.kind}`"
+                " may go unnoticed",
+                cluster=cluster,
+            )
+
+
+def why_not_dropped(
+    removals: Removals,
+    before: Configuration,
+    after: Configuration,
+    machines: Mapping[str, Machine],
+) -> str | None:
+    """Return why a reload must not remove these settings, or None if they leave no trap."""
+    refusals: list[str] = []
+    for name, settings in sorted(removals.items()):
+        if not settings:
+            continue
+        machine, stays = machines[name], name in after.clusters
+        policy = to_policy((after if stays else before).clusters[name])
+        leftovers = (leftover_of(old, machine.view, machine.memory, policy) for old in settings)
+        if traps := [leftover for leftover in leftovers if leftover and leftover.is_trap]:
+            option = f" --cluster {name}" if len({*before.clusters, *after.clusters}) > 1 else ""
+            is_paused = machine.paused_by is not None
+            refusals.append(
+                refusal_text(name, traps, option=option, is_paused=is_paused, stays=stays)
+            )
+    return "\n".join(refusals) or None
+
+
+def _settings_by_cluster(configuration: Configuration) -> dict[str, list[MaintainedSetting]]:
+    return {
+        name: list(maintained_settings(name, cluster, configuration.daemon))
+        for name, cluster in configuration.clusters.items()
+    }
+
+
+def _is_among(setting: MaintainedSetting, others: Iterable[MaintainedSetting]) -> bool:
+    return any(map(setting.is_continued_by, others))
+
+
+def _is_missing(directory: str) -> bool:
+    try:
+        Path(directory).stat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return False
+
+
+def _delete(settings: Iterable[MaintainedSetting]) -> None:
+    for setting in settings:
+        with contextlib.suppress(OSError):
+            Path(setting.record).unlink()
