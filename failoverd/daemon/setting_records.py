@@ -21,7 +21,7 @@ from failoverd.api.haproxy_agent import ports_of
 from failoverd.config.models import Configuration, HealthChecks
 from failoverd.config.policy import to_policy
 from failoverd.core.policy import Mode, Policy
-from failoverd.core.readiness.leftovers import leftover_of, refusal_text
+from failoverd.core.readiness.leftovers import ClusterTraps, leftover_of, refusal_text
 from failoverd.core.readiness.maintained_setting import MaintainedSetting, SettingKind
 from failoverd.core.state.machine import Machine
 from failoverd.daemon.maintained_settings import maintained_settings
@@ -164,7 +164,7 @@ def why_not_dropped(
     machines: Mapping[str, Machine],
 ) -> str | None:
     """Return why a reload must not remove these settings, or None if they leave no trap."""
-    refusals: list[str] = []
+    clusters: list[ClusterTraps] = []
     for name, settings in sorted(removals.items()):
         if not settings:
             continue
@@ -172,12 +172,9 @@ def why_not_dropped(
         policy = to_policy((after if stays else before).clusters[name])
         leftovers = (leftover_of(old, machine.view, machine.memory, policy) for old in settings)
         if traps := [leftover for leftover in leftovers if leftover and leftover.is_trap]:
-            option = f" --cluster {name}" if len({*before.clusters, *after.clusters}) > 1 else ""
-            is_paused = machine.paused_by is not None
-            refusals.append(
-                refusal_text(name, traps, option=option, is_paused=is_paused, stays=stays)
-            )
-    return "\n".join(refusals) or None
+            clusters.append(ClusterTraps(name, traps, machine.paused_by is not None, stays))
+    has_several = len({*before.clusters, *after.clusters}) > 1
+    return refusal_text(clusters, names_clusters=has_several) if clusters else None
 
 
 def _settings_by_cluster(configuration: Configuration) -> dict[str, list[MaintainedSetting]]:

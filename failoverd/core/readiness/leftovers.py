@@ -159,26 +159,44 @@ def delete_records(leftovers: Sequence[Leftover], note: str) -> Fix:
 UNUSED = "once no application depends on failoverd for this"
 
 
-def refusal_text(
-    cluster: str, traps: Sequence[Leftover], *, option: str, is_paused: bool, stays: bool
-) -> str:
+@dataclass(frozen=True, slots=True)
+class ClusterTraps:
+    """The traps that a reload would leave in one cluster."""
+
+    name: str
+    traps: Sequence[Leftover]
+    is_paused: bool = False
+    stays: bool = True
+    """Whether the new configuration still has the cluster."""
+
+    @property
+    def needs_pause(self) -> bool:
+        """Whether the daemon would otherwise write the servers' parameters again."""
+        is_written = any(t.is_known and t.setting.kind in _ON_SERVERS for t in self.traps)
+        return is_written and not self.is_paused
+
+
+def refusal_text(clusters: Sequence[ClusterTraps], *, names_clusters: bool) -> str:
     """Explain why a reload is refused, with the commands after which it is accepted.
 
-    `option` selects the cluster in a command, and `stays` says that it is still configured.
+    A reload is atomic, so all clusters share one sequence of commands.
     """
-    seen = [trap for trap in traps if trap.is_observable]
-    unseen = [trap for trap in traps if not trap.is_observable]
-    # A daemon that is not paused would write the servers' settings again.
-    pauses = not is_paused and any(t.is_known and t.setting.kind in _ON_SERVERS for t in seen)
-    steps = [
-        *([here(f"failoverd pause{option}")] if pauses else []),
-        *dict.fromkeys(fix for trap in seen for fix in trap.fixes),
-        *([delete_records(unseen, UNUSED)] if unseen else []),
-        here("failoverd reload"),
-        *([here(f"failoverd resume{option}")] if pauses and stays else []),
-        *(fix for trap in unseen for fix in trap.fixes),
-    ]
-    lines = [f"clusters.{cluster}: {trap.sentence}." for trap in traps]
+
+    def command(verb: str, cluster: ClusterTraps) -> Fix:
+        option = f" --cluster {cluster.name}" if names_clusters else ""
+        return here(f"failoverd {verb}{option}")
+
+    seen = [trap for cluster in clusters for trap in cluster.traps if trap.is_observable]
+    unseen = [trap for cluster in clusters for trap in cluster.traps if not trap.is_observable]
+    steps: list[Fix] = []
+    for cluster in clusters:
+        steps += [command("pause", cluster)] if cluster.needs_pause else []
+        steps += dict.fromkeys(f for t in cluster.traps if t.is_observable for f in t.fixes)
+    steps += [delete_records(unseen, UNUSED)] if unseen else []
+    steps.append(here("failoverd reload"))
+    steps += (command("resume", c) for c in clusters if c.needs_pause and c.stays)
+    steps += (fix for trap in unseen for fix in trap.fixes)
+    lines = [f"clusters.{c.name}: {trap.sentence}." for c in clusters for trap in c.traps]
     lines.append("If the removal is a mistake, restore the file. Otherwise:")
     lines += [f"  {step}" for step in steps]
     if seen:

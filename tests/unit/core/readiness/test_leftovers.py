@@ -8,7 +8,7 @@ import pytest
 
 from failoverd.core.facts.logical_slots import HOLD_SLOT
 from failoverd.core.readiness.fixes import as_root
-from failoverd.core.readiness.leftovers import leftover_of, refusal_text
+from failoverd.core.readiness.leftovers import ClusterTraps, leftover_of, refusal_text
 from failoverd.core.readiness.maintained_setting import MaintainedSetting, SettingKind
 from failoverd.core.readiness.removal_checks import removed_settings
 from failoverd.core.readiness.survey import DaemonHostReadiness, Findings, Survey, Verdict
@@ -122,7 +122,7 @@ def test_check_removes_the_route_and_the_records_and_then_closes_the_ports():
 
 def test_refusal_orders_its_steps_so_that_the_daemon_reverts_none():
     traps = [left(setting, WAITING, streaming()) for setting in (ADDRESS, SYNCHRONOUS)]
-    steps = commands(refusal_text("a", traps, option=" --cluster a", is_paused=False, stays=True))
+    steps = commands(refusal_text([ClusterTraps("a", traps)], names_clusters=True))
     assert steps == [
         "failoverd pause --cluster a", traps[1].fixes[0].command, "rm /state/redirect",
         "failoverd reload", "failoverd resume --cluster a", "ip", "rm /state/synchronous",
@@ -131,7 +131,16 @@ def test_refusal_orders_its_steps_so_that_the_daemon_reverts_none():
 
 def test_refusal_neither_ends_an_operators_pause_nor_resumes_a_removed_cluster():
     traps = [left(SYNCHRONOUS, WAITING, streaming())]
-    paused = refusal_text("a", traps, option="", is_paused=True, stays=True)
+    paused = refusal_text([ClusterTraps("a", traps, is_paused=True)], names_clusters=False)
     assert ("pause" in paused, "resume" in paused) == (False, False)
-    leaving = refusal_text("a", traps, option="", is_paused=False, stays=False)
+    leaving = refusal_text([ClusterTraps("a", traps, stays=False)], names_clusters=False)
     assert ("pause" in leaving, "resume" in leaving) == (True, False)
+
+
+def test_several_clusters_stay_paused_until_their_one_reload():
+    traps = [left(SYNCHRONOUS, WAITING, streaming())]
+    text = refusal_text([ClusterTraps("a", traps), ClusterTraps("b", traps)], names_clusters=True)
+    assert [step for step in commands(text) if step.startswith("failoverd")] == [
+        "failoverd pause --cluster a", "failoverd pause --cluster b", "failoverd reload",
+        "failoverd resume --cluster a", "failoverd resume --cluster b",
+    ]  # fmt: skip
