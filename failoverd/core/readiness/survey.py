@@ -280,6 +280,8 @@ class HostReadiness:
     """False if the installed host program is too old to rehearse the steps of a failover."""
     program_outdated: bool = False
     """Whether the installed host program is from another release."""
+    stale_settings: tuple[str, ...] = ()
+    """The arguments for which that program uses its installed value, not the configured one."""
     can_describe: bool = False
     """Whether failoverd's program on the host is new enough to report settings and files.
 
