@@ -27,7 +27,8 @@ COSTLY_CHECK_TIMING = "inter 1s downinter 1s"
 """What differs for a host that starts a service for each check."""
 
 _SECTION = """\
-listen {name}
+listen postgres_{name}
+    # With SELinux, run on this host: setsebool -P haproxy_connect_any 1
     bind *:5432
     mode tcp
     timeout connect 5s
@@ -38,7 +39,9 @@ listen {name}
     option clitcpka
     option httpchk OPTIONS /primary
     default-server {timing} on-marked-down shutdown-sessions"""
-"""Retries are off, because HAProxy would hold a client for a second after each refusal.
+"""The name has a prefix, because the haproxy.cfg that Red Hat ships has a proxy named `main`.
+
+Retries are off, because HAProxy would hold a client for a second after each refusal.
 
 PostgreSQL's keepalives reach only HAProxy. Without `clitcpka`, a client whose host is lost would
 keep its session and its locks until `timeout client`.

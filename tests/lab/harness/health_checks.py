@@ -74,7 +74,7 @@ class PrintedProxy(Host):
     def __init__(self, lab: Lab, setup_output: str, number: int = 1) -> None:
         super().__init__(f"proxy{number}", f"192.0.2.5{number}", lab.directory / f"proxy{number}")
         lab.connected(self)
-        (configuration,) = re.findall(r"(?m)^listen main\n(?:    .*\n)+", setup_output)
+        (configuration,) = re.findall(r"(?m)^listen postgres_main\n(?:    .*\n)+", setup_output)
         self.run(["tee", "/etc/haproxy.cfg"], input=configuration)
         command = "setsid haproxy -f /etc/haproxy.cfg >/run/haproxy.log 2>&1 </dev/null &"
         self.run(["sh", "-c", command])

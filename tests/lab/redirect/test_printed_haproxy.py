@@ -65,7 +65,7 @@ def test_printed_configuration_follows_switchovers_and_changes_of_nodes(lab):
     assert not re.search("Checked on|: valid|checked by", output)
     assert output.count("Inspecting") == 2
     assert output.splitlines()[-1] == "main: All is well: pg1 is the primary."
-    (configuration,) = re.findall(r"(?m)^listen main\n(?:    .*\n)+", output)
+    (configuration,) = re.findall(r"(?m)^listen postgres_main\n(?:    .*\n)+", output)
     run_haproxy(operator, proxy, configuration)
     operator.sees(lambda: "main/pg2 is DOWN" in log_of(proxy), "HAProxy has checked the standby")
     writer = lab.application_host("writer", "192.0.2.4")

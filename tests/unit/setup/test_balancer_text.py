@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shutil
+import subprocess
 from dataclasses import replace
 
 import pytest
@@ -11,6 +13,8 @@ from failoverd.setup.balancer_text import Check
 from failoverd.setup.plan import cluster_of
 from tests.support.inspected_hosts import pair
 from tests.support.written import ROOT
+
+HAPROXY = shutil.which("haproxy") or shutil.which("/usr/sbin/haproxy")
 
 
 def cluster_with(pg2="host: 192.0.2.12", more=""):
@@ -36,6 +40,16 @@ def test_host_without_python_is_checked_less_often():
 def test_manual_shows_the_configuration_that_setup_prints():
     section = balancer_text.haproxy_section("main", cluster_with(), {"pg1": Check(8008)})
     assert f"```\n{section}\n```" in (ROOT / "docs/load-balancers.md").read_text()
+
+
+@pytest.mark.skipif(not HAPROXY, reason="HAProxy is not installed")
+def test_haproxy_accepts_the_section_after_the_proxies_that_red_hat_ships(tmp_path):
+    shipped = "frontend main\n    bind *:5000\nbackend static\nbackend app\n"
+    section = balancer_text.haproxy_section("main", cluster_with(), {"pg1": Check(8008)})
+    (tmp_path / "haproxy.cfg").write_text(f"{shipped}{section}\n")
+    check = [HAPROXY, "-c", "-f", tmp_path / "haproxy.cfg"]
+    result = subprocess.run(check, capture_output=True, text=True, timeout=30, check=False)
+    assert result.returncode == 0, result.stderr
 
 
 @pytest.mark.parametrize(
