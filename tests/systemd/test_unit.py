@@ -149,11 +149,11 @@ def _details_of_nodes(machine):
 
 @pytest.mark.systemd
 def test_usr2_pause_survives_restart(started):
-    started.run("systemctl", "kill", "--kill-whom=main", "-s", "USR2", "failoverd")
+    started.run("systemctl", "kill", "--kill-who=main", "-s", "USR2", "failoverd")
     started.wait_for("StatusText", lambda text: "paused" in text.lower())
     started.run("systemctl", "restart", "failoverd")
     started.wait_for("StatusText", lambda text: "paused" in text.lower())
-    started.run("systemctl", "kill", "--kill-whom=main", "-s", "USR2", "failoverd")
+    started.run("systemctl", "kill", "--kill-who=main", "-s", "USR2", "failoverd")
     started.wait_for("StatusText", lambda text: "paused" not in text.lower())
 
 
@@ -168,7 +168,7 @@ def test_reload_of_invalid_configuration_fails_and_service_keeps_running(started
 
 @pytest.mark.systemd
 def test_service_restarts_after_crash_but_not_after_configuration_error(started):
-    started.run("systemctl", "kill", "--kill-whom=main", "-s", "KILL", "failoverd")
+    started.run("systemctl", "kill", "--kill-who=main", "-s", "KILL", "failoverd")
     started.wait_for("NRestarts", lambda count: count == "1")
     started.wait_for("ActiveState", lambda state: state == "active")
     started.run("systemctl", "stop", "failoverd")
@@ -242,7 +242,7 @@ def test_only_group_members_can_use_control_socket(started):
 @pytest.mark.systemd
 def test_refused_usr1_is_logged_and_service_keeps_running(started):
     before = started.show("MainPID")
-    started.run("systemctl", "kill", "--kill-whom=main", "-s", "USR1", "failoverd")
+    started.run("systemctl", "kill", "--kill-who=main", "-s", "USR1", "failoverd")
     started.wait_for_line("SIGUSR1 was refused")
     assert started.show("MainPID") == before
 
