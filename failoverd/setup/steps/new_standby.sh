@@ -12,6 +12,13 @@ make_directory() {
 	sync "$1" "${1%/*}/"
 }
 
+# Give the path its default SELinux label. A label of PostgreSQL's stays, because it may have been
+# set without a rule that restorecon would find, and a confined server could not read the default.
+restore_label() {
+	command -v restorecon >/dev/null || return 0
+	case $(stat -c %C "$1" 2>/dev/null) in *:postgresql_*) ;; *) restorecon "$1" ;; esac
+}
+
 # install_file MODE OWNER BASE64 PATH: a file that differs is kept with the suffix .before-failoverd.
 install_file() {
 	(umask 022 && create_directory "${4%/*}")
@@ -27,7 +34,7 @@ install_file() {
 		;;
 	esac
 	put_in_place "$4.new" "$4"
-	! command -v restorecon >/dev/null || restorecon "$4"
+	restore_label "$4"
 }
 
 act() {
@@ -37,7 +44,7 @@ act() {
 		chown "$owner:" "$directory"
 		chmod 700 "$directory"
 		sync "$directory"
-		! command -v restorecon >/dev/null || restorecon "$directory"
+		restore_label "$directory"
 	done
 	printf '%s\n' "$shared" | while IFS= read -r directory; do
 		[ -z "$directory" ] || make_directory "$directory" 755
@@ -46,7 +53,9 @@ act() {
 		[ -z "$file" ] || install_file "$mode" "$owned_by" "${encoded#=}" "$file"
 	done
 	[ -n "$unit" ] || return 0
-	[ "$(systemctl is-enabled "$unit" 2>/dev/null)" != masked ] || systemctl unmask --quiet "$unit"
+	case $(systemctl is-enabled "$unit" 2>/dev/null) in
+	masked*) systemctl unmask --quiet "$unit" && systemctl unmask --quiet --runtime "$unit" || exit ;;
+	esac
 	blocker=/etc/systemd/system/$unit.service.d/failoverd-upgraded.conf # from an abandoned upgrade
 	[ ! -e "$blocker" ] || remove_files "$blocker"
 	# Debian's generator starts the cluster at boot, as its start.conf says.
