@@ -70,8 +70,9 @@ class Pair:
 
 def lay_out(directory: Path, binaries: Binaries) -> Pair:
     """Create the directories and password files, without initializing the servers."""
+    settings = {"wal_keep_size": "256MB"}  # The standby has no slot to catch up with.
     primary, standby = (
-        Server(name, binaries, directory / name, port, directory / name)
+        Server(name, binaries, directory / name, port, directory / name, settings=settings)
         for name, port in zip(("pg1", "pg2"), postgres.free_ports(2), strict=True)
     )
     passwords = {user: secrets.token_urlsafe(18) for user in (MONITOR, APPLICATION, REPLICATOR)}

@@ -101,7 +101,7 @@ def test_latent_fault_is_notified_with_a_fix_that_ends_it(watched):
     (notice,) = watched.notified(1)
     assert notice.startswith(fault)
     (fix,) = [line.partition("fix: ")[2] for line in status["details"] if "fix: " in line]
-    assert fix in notice
+    assert " ".join(fix.split()) in notice  # A notification has one line.
     subprocess.run(["sh", "-c", fix], check=True)
     watched.says(WELL)  # Without another `check`.
     assert watched.notified(2)[1:] == [WELL]
