@@ -19,7 +19,7 @@ from tests.lab.harness.machine import run
 from tests.lab.harness.majors import FETCH_LIMIT_S, KEPT
 from tests.lab.harness.network import PREFIX_LENGTH
 from tests.lab.harness.newcomer import Fix, fixes
-from tests.lab.harness.powered import PoweredHost
+from tests.lab.harness.powered import DebianServer, PoweredHost, PoweredMonitor
 from tests.support.waiting import wait_until
 
 PACKAGES, REPOSITORY = "/root/packages", "/srv/security"
@@ -68,6 +68,20 @@ RESTART_COMMAND = re.compile(r"Restarting services\.\.\.\s+(?:/etc/\S+\s+)*syste
 NETWORK_FILE = "/etc/systemd/network/10-eth0.network"
 
 
+class NetworkAdmin:
+    """A mixin for hosts whose services may configure the host's own network namespace."""
+
+    container_options: tuple[str, ...] = ("--capability=CAP_NET_ADMIN",)
+
+
+class NetworkAdminServer(NetworkAdmin, DebianServer):
+    pass
+
+
+class NetworkAdminMonitor(NetworkAdmin, PoweredMonitor):
+    pass
+
+
 def _downloaded(*names: str) -> Path:
     """Return a directory with these packages, and those dependencies that this machine lacks."""
     place = KEPT / "-".join(("packages", *names))
@@ -105,7 +119,15 @@ def upgrade_unattended(host: PoweredHost) -> set[str]:
     host.run(["sh", "-ec", PUBLISH], timeout_s=120)
     log = host.path(UPGRADE_LOG)
     log.unlink(missing_ok=True)
-    host.run(["systemctl", "start", "apt-daily-upgrade.service"], timeout_s=300)
+    # needrestart makes systemd execute itself again, which would disconnect a waiting systemctl.
+    host.systemctl("start", "--no-block", "apt-daily-upgrade")
+    query = ["systemctl", "show", "-p", "Job", "apt-daily-upgrade"]
+    wait_until(
+        lambda: host.run(query, check=False).stdout.strip() == "Job=",
+        300,
+        f"the upgrade of {host.name} has ended",
+        interval_s=0.5,
+    )
     journal = ["journalctl", "--no-pager", "-n", "30", "-u", "apt-daily-upgrade"]
     output = log.read_text() if log.exists() else host.run(journal).stdout
     assert "Setting up lab-libc" in output, output
@@ -114,7 +136,7 @@ def upgrade_unattended(host: PoweredHost) -> set[str]:
     return {unit.removesuffix(".service") for unit in command[1].split()}
 
 
-def start_firewalld(host: PoweredHost) -> None:
+def start_firewalld(host: NetworkAdminServer | NetworkAdminMonitor) -> None:
     """Install and enable firewalld, whose default zone admits only SSH."""
     _install(host, "firewalld")
     host.systemctl("enable", "--now", "firewalld")
@@ -127,7 +149,7 @@ def start_firewalld(host: PoweredHost) -> None:
     host.sync()
 
 
-def start_networkd(host: PoweredHost) -> None:
+def start_networkd(host: NetworkAdminServer) -> None:
     """Let systemd-networkd manage the host's address. Its file has the mode that Netplan uses."""
     text = f"[Match]\nName=eth0\n[Network]\nAddress={host.address}/{PREFIX_LENGTH}\n"
     host.run(["tee", NETWORK_FILE], input=f"{text}LinkLocalAddressing=no\nIPv6AcceptRA=no\n")
