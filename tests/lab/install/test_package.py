@@ -19,6 +19,7 @@ from tests.lab.harness.cluster import watched
 from tests.lab.harness.package import build
 from tests.lab.harness.python_tree import CHECKOUT
 from tests.lab.harness.service_monitor import ServiceMonitor
+from tests.support.selinux import is_unconfined, programs_of
 from tests.support.written import block
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
@@ -193,6 +194,16 @@ def test_rpm_has_the_same_files_as_the_debian_package(built, tree):
     assert [page.name for page in pages if page.read_text().startswith("Moved:")] == []
 
 
+def test_no_unit_starts_a_program_whose_selinux_label_would_confine_it(tree):
+    units = "".join(unit.read_text() for unit in tree.glob("lib/systemd/system/*.service"))
+    started = set()
+    for program in programs_of(units):
+        file = (tree / Path("/usr/bin", program).relative_to("/")).resolve()
+        started.add(f"/{file.relative_to(tree.resolve())}")
+    assert "/usr/bin/failoverd" in started
+    assert [path for path in started if not is_unconfined(path)] == []
+
+
 def test_bundled_extensions_need_only_libraries_of_rhel_8(tree):
     headers = output_of("objdump", "--private-headers", *tree.rglob("*.so"))
     assert max(int(minor) for minor in re.findall(r"GLIBC_2\.(\d+)", headers)) <= 28
@@ -236,6 +247,62 @@ def in_a_copy_of_this_machine(place, commands):
     )  # fmt: skip
     assert result.returncode == 0, result.stderr
     return result.stdout
+
+
+def default_python_package(place, version, program):
+    """Return a package that replaces /usr/bin/python3 with the program."""
+    root = place / f"python-{version}"
+    for folder in ("DEBIAN", "usr/bin"):
+        (root / folder).mkdir(parents=True)
+    shutil.copy(program, root / "usr/bin/python3")
+    (root / "DEBIAN/control").write_text(
+        f"Package: default-python\nVersion: {version}\nArchitecture: all\n"
+        "Replaces: python3-minimal\nMaintainer: nobody\nDescription: the default Python\n"
+    )
+    output_of("dpkg-deb", "--root-owner-group", "-Znone", "--build", root)
+    return f"{root}.deb"
+
+
+def test_release_upgrade_that_removes_the_chosen_python_leaves_failoverd_working(built, tmp_path):
+    (package,) = built.glob("*.deb")
+    too_old = default_python_package(tmp_path, 1, "/usr/bin/false")
+    new_enough = default_python_package(tmp_path, 2, "/usr/bin/python3.11")
+    (tmp_path / "machine").mkdir()
+    commands = f"""
+        dpkg --install {too_old} {package} >&2
+        failoverd --version
+        dpkg --install {new_enough} >&2
+        rm /usr/bin/python3.11
+        failoverd --version"""
+    output = in_a_copy_of_this_machine(tmp_path / "machine", commands)
+    assert output == f"failoverd, version {__version__}\n" * 2
+
+
+@pytest.mark.parametrize("installer", ["dpkg --install", "rpm --upgrade --nodeps --force"])
+def test_upgrade_keeps_the_path_at_which_earlier_packages_had_the_program(
+    built, tree, tmp_path, installer
+):
+    earlier, private = tmp_path / "earlier", "usr/lib/failoverd/bin/failoverd"
+    if installer.startswith("rpm"):
+        (package,) = built.glob("*.rpm")
+        shutil.copytree(tree, earlier, symlinks=True)
+    else:
+        (package,) = built.glob("*.deb")
+        output_of("dpkg-deb", "-R", package, earlier)
+    (earlier / "usr/bin/failoverd").replace(earlier / private)
+    (earlier / "usr/bin/failoverd").symlink_to("../lib/failoverd/bin/failoverd")
+    if installer.startswith("rpm"):
+        output_of(CHECKOUT / "packaging/rpm/build", earlier, "0", tmp_path)
+    else:
+        output_of("dpkg-deb", "--root-owner-group", "-Znone", "--build", earlier)
+    (tmp_path / "machine").mkdir()
+    commands = f"""
+        {installer} {tmp_path}/*{package.suffix} >&2
+        {installer} {package} >&2
+        readlink -f /{private}
+        /{private} --version"""
+    output = in_a_copy_of_this_machine(tmp_path / "machine", commands)
+    assert output == f"/usr/bin/failoverd\nfailoverd, version {__version__}\n"
 
 
 def test_documented_virtualenv_install_works(tmp_path):
