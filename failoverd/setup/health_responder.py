@@ -189,11 +189,9 @@ def responder_step(gate: StartGate, address: str) -> Step:
         "bin_dir": server.bin_dir, "socket_dir": server.socket_dir, "port": str(server.port),
         "passfile": f"{HOST_FOLDER}/pgpass", "drain_file": f"{HOST_FOLDER}/noloadbalance",
         "cache_file": "/run/failoverd-health/role",
-        "standby_file": "/var/lib/failoverd-health/standby",
+        "standby_file": "/var/lib/failoverd-health/standby", "gate_file": gate.drop_in,
     }  # fmt: skip
-    program = responder_program(
-        {**variables, "role": ACCOUNT, "unit": f"{gate.unit}.service", "gate_file": gate.drop_in}
-    )
+    program = responder_program({**variables, "role": ACCOUNT, "unit": f"{gate.unit}.service"})
     python, server_program = member.host.python, Path(health_server.__file__).read_text()
     service = RESIDENT_SERVICE if python else REQUEST_SERVICE
     accept = "Accept=no" if python else ACCEPT_EACH_REQUEST

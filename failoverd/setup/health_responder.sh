@@ -374,10 +374,16 @@ has_postmaster() {
 	case $name in *postgres* | *postmaster*) ;; *) return 1 ;; esac
 } 2>/dev/null
 
+fail_without_gate() {
+	[ ! -d "${gate_file%/*}" ] || [ -x "${gate_file%/*}" ] ||
+		fail 'the start gate cannot be verified, because other users may not enter the directory of its drop-in; run failoverd setup again'
+	fail 'the start gate is not installed, so a replaced primary could start; run failoverd setup again'
+}
+
 # Pass the primary check only for a server that was started through the start gate. Any other server
 # could be an old primary that has been replaced.
 check_primary() {
-	exists "$gate_file" || fail 'the start gate is not installed, so a replaced primary could start; run failoverd setup again'
+	exists "$gate_file" || fail_without_gate
 	! exists "$standby_file" || fail 'failoverd has not confirmed this node as the primary since a promotion or a restore began'
 	has_postmaster "$SERVER_PID" || fail 'PostgreSQL is starting or stopping'
 	is_in_unit "$SERVER_PID" || fail 'PostgreSQL was started outside its systemd unit, which bypasses the start gate (the check that it has not been replaced as primary)'
@@ -496,10 +502,10 @@ run_check() {
 	check_replication
 }
 
-# If Python has been removed since `setup`, the checks must still be answered.
+# If Python has been removed since `setup`, or fapolicyd denies the file, the checks must still be answered.
 serve() {
 	LISTEN_FDS=0 "$1" -I -S "$0.py" "$0" && exec "$1" -I -S "$0.py" "$0"
-	echo "$1 does not work, so each health check starts a process. Run failoverd setup again." >&2
+	echo "$1 cannot run $0.py, so each health check starts a process. If Python was removed, run failoverd setup again." >&2
 	exec systemd-socket-activate --accept --inetd timeout -s KILL 6 "$0" 2>/dev/null
 }
 

@@ -11,6 +11,15 @@ fi
 has_text() { [ "$(cat "$1" 2>/dev/null)" = "$2" ]; }
 as_account() { setpriv --reuid="$(id -u "$account")" --regid="$(id -g "$account")" --clear-groups -- "$@"; }
 
+# Until the account exists, the user nobody stands in for it.
+can_account_enter() {
+	if id "$account" >/dev/null 2>&1; then
+		as_account test -x "$1"
+	else
+		setpriv --reuid=65534 --regid=65534 --clear-groups -- test -x "$1"
+	fi
+}
+
 as_server_owner() { setpriv --reuid="$(id -u "$server_owner")" --regid="$(id -g "$server_owner")" --clear-groups -- "$@"; }
 
 # The host program and the start gate reach the responder's directory through this link.
@@ -40,7 +49,7 @@ is_done() {
 	[ -d "$link" ] && printf '%s\n' "$sum  $path" "$password_sum  $passfile" | sha256sum -c >/dev/null 2>&1 &&
 		has_text "$units/$socket" "$socket_text" && has_text "$units/$service" "$service_text" &&
 		{ [ -z "$python" ] || echo "$server_sum  $path.py" | sha256sum -c >/dev/null 2>&1; } &&
-		[ ! -e "$units/$unused_service" ] &&
+		[ ! -e "$units/$unused_service" ] && { [ "$(id -u)" != 0 ] || can_account_enter "${gate_file%/*}"; } &&
 		{ [ -z "$starts" ] || { systemctl is-enabled --quiet "$socket" && systemctl is-active --quiet "$socket"; }; }
 }
 

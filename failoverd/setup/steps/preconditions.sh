@@ -167,6 +167,8 @@ can_start_gate() {
 	[ -n "$unit" ] || return 0
 	needs systemctl
 	can_replace "$drop_in"
+	[ ! -d "${drop_in%/*}" ] || can_owner_list "${drop_in%/*}" ||
+		refuse "$owner cannot list ${drop_in%/*}, so the start gate could not be verified. To allow it: chmod o+rx ${drop_in%/*}"
 }
 
 can_health_responder() {
@@ -177,7 +179,9 @@ can_health_responder() {
 	*,hidepid=*gid=* | *,gid=*hidepid=*) ;; # the account may be in that group
 	*,hidepid=*) refuse "/proc is mounted with hidepid, so $account could not see which unit runs PostgreSQL. Let the daemon serve the checks: docs/load-balancers.md" ;;
 	esac
-	id "$account" >/dev/null 2>&1 || setpriv --reuid=65534 --regid=65534 --clear-groups -- test -x "$socket_dir" ||
+	[ ! -d "${gate_file%/*}" ] || ! is_root || can_account_enter "${gate_file%/*}" ||
+		refuse "$account cannot enter ${gate_file%/*}, so the primary would fail its health checks. To allow it: chmod o+x ${gate_file%/*}"
+	id "$account" >/dev/null 2>&1 || can_account_enter "$socket_dir" ||
 		refuse "Other users cannot enter $socket_dir, so $account could not connect. To allow it: chmod o+x $socket_dir"
 	{ [ -n "$starts" ] && ! systemctl is-active --quiet "$socket"; } || return 0
 	for listener in $(ss -ltn 2>/dev/null | tr -s ' ' | cut -d ' ' -f 4 | tr '*[]' 'A()'); do

@@ -18,6 +18,9 @@ gate_directory() (
 is_our_script() { echo "$sum  $path" | sha256sum -c >/dev/null 2>&1; }
 is_loaded() { systemctl show -p ExecStartPre "$unit" | grep -qF "$path"; }
 
+# systemd reads drop-ins as root, but the host program verifies them as the data directory's owner.
+can_owner_list() { as_owner test -r "$1" && as_owner test -x "$1"; }
+
 # The prefix + needs systemd 231. Older versions have no sandbox that the gate would have to leave.
 wanted_drop_in() {
 	version=$(systemctl --version | sed -n '1s/^systemd \([0-9]*\).*/\1/p')
@@ -28,6 +31,7 @@ is_done() {
 	is_our_script && [ -e "$(gate_directory)/knows_lease" ] || return 1
 	[ -n "$unit" ] || return 0
 	[ "$(cat "$drop_in" 2>/dev/null)" = "$(wanted_drop_in)" ] && [ ! -s "$older_drop_in" ] && is_loaded &&
+		can_owner_list "${drop_in%/*}" &&
 		[ "$(cat "$watcher_file" 2>/dev/null)" = "$watcher_text" ] && systemctl is-active --quiet "$watcher" &&
 		[ "$(systemctl is-enabled "$watcher" 2>/dev/null)" = enabled ] &&
 		[ "$(cat "$shutdown_file" 2>/dev/null)" = "$shutdown_text" ] && [ "$(cat "$session_drop_in" 2>/dev/null)" = "$session_text" ]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -15,13 +16,14 @@ import pytest
 
 from failoverd.demo import postgres
 from failoverd.setup import health_server
-from failoverd.setup.health_responder import ACCOUNT, role_statements
+from failoverd.setup.health_responder import ACCOUNT, responder_program, role_statements
 from tests.cluster.harness.responder import program_for
 from tests.cluster.harness.servers import wait_until
 from tests.support.health_checks import request, status_of
+from tests.support.old_python import needs_python_3_6, python_3_6
 
-PYTHON = next(Path.home().glob(".pyenv/versions/3.6.*/bin/python"), sys.executable)
-"""The oldest supported interpreter, if it is installed."""
+PYTHON = python_3_6() or sys.executable
+"""The oldest supported interpreter. If it is missing, one test is skipped to show that."""
 OK = "HTTP/1.0 200 OK"
 
 
@@ -145,6 +147,29 @@ def test_renewal_waits_for_a_primary_that_is_both_full_and_slow(primary):
     wait_until(lambda: postgres.sql(primary, "show pre_auth_delay") == "3s", "logins are slow")
     command = ["sh", "-c", program_for(primary), "sh", "--renew"]
     assert OK.encode() in subprocess.check_output(command, input=request("/primary"), timeout=40)
+
+
+@needs_python_3_6
+@pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
+def test_python_3_6_serves_the_units_command_from_a_socket_of_either_family(tmp_path, address):
+    script = tmp_path / "failoverd-health"
+    script.write_text(responder_program({}))
+    script.chmod(0o755)
+    shutil.copy(health_server.__file__, f"{script}.py")
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    try:
+        listener = socket.create_server((address, 0), family=family)
+    except OSError as error:
+        pytest.skip(f"cannot listen on {address}: {error}")
+    command = ["sh", "-c", 'LISTEN_FDS=1 exec "$@" 3<&0', "sh", script, "--serve", PYTHON]
+    with listener, subprocess.Popen(command, stdin=listener, env={}) as server:
+        try:
+            with socket.create_connection(listener.getsockname()[:2], 20) as connection:
+                connection.sendall(request("/patroni"))
+                assert status_of(connection.recv(4096)) == 404
+            assert Path(f"/proc/{server.pid}/exe").samefile(PYTHON)
+        finally:
+            server.kill()
 
 
 def test_answer_is_repeated_whatever_the_headers_but_not_for_an_incomplete_request(tmp_path):
