@@ -13,7 +13,7 @@ from failoverd.demo import narration
 from failoverd.demo.postgres import free_ports
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.campaign
 
 
 def is_open(port):
