@@ -255,8 +255,7 @@ class ReadinessMonitor:
                 return
             await self._probe(nodes, repeats=MAX_REPEATS)
         for name in nodes:
-            ready = not any(check.in_verdict for check in self.checks)
-            await self._wait_between_probes(self._pace.survey_every_s(ready=ready) / len(nodes))
+            await self._wait_between_probes(self._interval_s() / len(nodes))
             has_turn = self.is_of_now and await self._wait_for_turn(nodes, 1)
             if not has_turn or not self.is_of_now:
                 return
@@ -264,6 +263,10 @@ class ReadinessMonitor:
             # Management controllers are slow, so query them less often.
             if clock.monotonic() - self._rungs_at >= RUNGS_EVERY_S:
                 await self._try_rungs()
+
+    def _interval_s(self) -> float:
+        """Return the time between two probes of a node, which is shorter while there is a fault."""
+        return self._pace.survey_every_s(ready=not any(c.in_verdict for c in self.checks))
 
     async def _wait_for_turn(self, nodes: Mapping[NodeName, Node], count: int) -> bool:
         """Wait until `count` of the nodes may be probed. Return False on an incident or a reload.
@@ -282,14 +285,15 @@ class ReadinessMonitor:
 
         Meanwhile, regularly evaluate the readiness checks that need no login to a node.
         """
-        rests = math.ceil(seconds / JUDGE_EVERY_S)
+        rests, interval_s = math.ceil(seconds / JUDGE_EVERY_S), self._interval_s()
         for left in reversed(range(rests)):
             self._outdated.clear()
             self.stepped()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(seconds / rests):
                     await self._outdated.wait()
-            if not left or not self.is_of_now or self._must_wait():
+            has_new_fault = self._interval_s() < interval_s  # Its repair must be seen soon.
+            if not left or has_new_fault or not self.is_of_now or self._must_wait():
                 return
             await self._probe(())
 

@@ -120,10 +120,10 @@ such as a restart, a dropped connection or a failover, would turn into an outage
 backup or a node that stays out of the cluster. `status` then shows the fault and its fix (`hazard`
 in JSON). A standby's failure that is only a warning degrades the verdict too.
 
-After a repair, `failoverd check` clears the verdict at once. Otherwise that takes about a minute,
-or five for a difference or a fencing method. A node in maintenance does not count, nor does a fault
-that matters only to a primary on a node with `priority: never`. To accept a check's warnings, add
-`warning:CHECK` to [`accept_differences`](differences.md#accepting-a-difference).
+After a repair, `failoverd check` clears the verdict at once. Otherwise that takes up to two
+minutes, or six for a difference or a fencing method. A node in maintenance does not count, nor does
+a fault that matters only to a primary on a node with `priority: never`. To accept a check's
+warnings, add `warning:CHECK` to [`accept_differences`](differences.md#accepting-a-difference).
 
 "By the polls" means that the verdict has a problem of its own for that fault. A check that is not
 listed has no warning of its own.
