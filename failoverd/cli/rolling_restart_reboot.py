@@ -23,9 +23,14 @@ INSPECT = f"""{BOOT_ID} || exit
 REBOOT = f"""
 [ "$({BOOT_ID})" = "$boot_id" ] || {{ echo "the host's boot ID has changed" >&2; exit 1; }}
 echo rebooting
+export SYSTEMCTL_SKIP_AUTO_SOFT_REBOOT=1
 [ ! -d /run/systemd/system ] || exec systemctl reboot
 PATH=$PATH:/usr/sbin:/sbin
 exec reboot
+"""
+"""If /run/nextroot is mounted, systemd 255 and later would otherwise keep the kernel running.
+
+The boot ID would then stay the same, and the daemon would wait for a new one.
 """
 REBOOT_SENT_WITHIN_S = 30.0
 DISCONNECTED = 128
