@@ -313,7 +313,9 @@ def with_global_options(arguments: list[str]) -> list[str]:
 
 
 lose_slots_option = click.option(
-    "--lose-slots", is_flag=True, help="Switch over even if that loses a logical slot."
+    "--lose-slots",
+    is_flag=True,
+    help="Switch over even if that loses a logical slot, or WAL that a backup needs.",
 )
 force_option = click.option(
     "--force", is_flag=True, help="Stop the primary even if PgBouncer cannot pause every client."

@@ -11,6 +11,7 @@ from failoverd.cli.context import Context, fail
 from failoverd.cli.copy_progress import follow_copy
 from failoverd.cli.following import follows, yes_option
 from failoverd.cli.verification import print_verdict
+from failoverd.observability.consumer_warnings import lost_slot_warnings
 from failoverd.observability.documents import RebuildStatus
 from failoverd.text import as_sentence, shell_word, visible
 
@@ -114,6 +115,8 @@ def rebuild(
             else "Its old data is kept until you remove it."
         )
         click.echo(standby_stop_text(node))
+        for warning in lost_slot_warnings(status, node, "the rebuild"):
+            click.echo(warning)
         obj.confirm(
             f"About to stop {node} of cluster {obj.cluster} and replace its data with a new"
             " copy.\n"

@@ -7,10 +7,13 @@ import time
 import click
 
 from failoverd import clock
+from failoverd.cli.check import CHECK_S
+from failoverd.cli.client import TimedOut, Unreachable, ask
 from failoverd.cli.context import POLL_S, Context, fail
 from failoverd.cli.copy_progress import follow_copy
 from failoverd.cli.following import is_given
 from failoverd.cli.verification import pending, verify, warn_of_rejoins
+from failoverd.observability.consumer_warnings import lost_slot_warnings
 from failoverd.observability.documents import Status
 from failoverd.observability.headline import headline
 from failoverd.text import listed, shell_word, size, they
@@ -49,6 +52,9 @@ def hold_primary(obj: Context, node: str, purpose: str, reason: str) -> None:
         else:
             click.echo(f"{name} is detached and keeps the present data.")
     warn_of_rejoins(status)
+    for name in sorted(status["nodes"]):
+        for warning in lost_slot_warnings(status, name, f"the {purpose}"):
+            click.echo(warning)
     balancer = [] if hold["responder_closed"] else ["a load balancer that asks the database hosts"]
     ways = " or through ".join(["directly", *hold["open_targets"], *balancer])
     click.echo(f"Stop any clients that connect {ways}: they are not held back.")
@@ -125,7 +131,21 @@ def adopt_restored(obj: Context, status: Status, node: str) -> None:
         why = why or "Check that the configuration has a replication role."
         again = f"To try again: failoverd adopt {shell_word(node)}"
         fail(f"{node} is the primary, but {listed(left)} could not be copied. {why}\n{again}")
+    _print_restore_command_faults(obj)
     _print_verdict(obj, copied)
+
+
+def _print_restore_command_faults(obj: Context) -> None:
+    """Name a harmful restore_command at once, because the backup tool may just have written it."""
+    try:
+        path = f"/api/v1/clusters/{obj.cluster}/check"
+        http_status, readiness = ask(obj.daemon, "POST", path, timeout_s=CHECK_S)
+    except (Unreachable, TimedOut):
+        return
+    for result in readiness["checks"] if http_status == 200 else ():
+        if (result["check"], result["verdict"]) == ("restore_command", "fail"):
+            click.echo(f"Warning: on {result['node']}, {result['sentence']}.")
+            click.echo(f"fix: {result['fix']}")
 
 
 def _print_verdict(obj: Context, copied: list[str]) -> None:

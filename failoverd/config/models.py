@@ -527,7 +527,8 @@ class Switchover(Section):
     checkpoint: Span = duration("60s")
     """Timeout for the checkpoint before the primary is stopped.
 
-    The switchover is aborted if the checkpoint takes longer.
+    The switchover is aborted if the checkpoint takes longer. Consumers of WAL get the rest of this
+    time to catch up.
     """
 
 

@@ -39,6 +39,7 @@ from failoverd.core.reconcile.nodes import diverged
 from failoverd.core.reconcile.primary_record import record_primary_record
 from failoverd.core.reconcile.rebuilds import record_rejoin
 from failoverd.core.reconcile.start_gates import record_gate
+from failoverd.core.reconcile.wal_retention import record_wal_retention
 from failoverd.core.state import effects, results, states
 from failoverd.core.state.effect_traits import Awaited, traits_of
 from failoverd.core.state.effects import Effect
@@ -399,6 +400,7 @@ RECORDER_BY_EFFECT: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now],
     effects.Redirect: _record_redirection,
     effects.SetSynchronous: _record_synchronous,
     effects.MaintainSlots: record_slot_change,
+    effects.RetainWal: record_wal_retention,
     effects.ArmDeadMan: record_dead_man,
     effects.DisarmDeadMan: record_dead_man,
     effects.SetGate: record_gate,

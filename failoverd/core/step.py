@@ -33,6 +33,7 @@ from failoverd.core.reconcile.rolling_restart import update_rolling_restart
 from failoverd.core.reconcile.split_brain import update_split_brain
 from failoverd.core.reconcile.start_gates import update_gates
 from failoverd.core.reconcile.sync_standbys import restore_receivers, update_sync_standbys
+from failoverd.core.reconcile.wal_retention import update_wal_retention
 from failoverd.core.state import events
 from failoverd.core.state.effects import Effect, Thaw
 from failoverd.core.state.machine import Machine, adapt, after_clock_was_set, enter_state
@@ -83,6 +84,7 @@ def update_duties(machine: Machine, event: events.Event, now: Now, policy: Polic
             machine = update_node_jobs(machine, policy)
             machine = update_keep_from(update_sync_standbys(machine, policy), policy)
             machine = update_derived(update_logical_slots(machine, now, policy), policy)
+            machine = update_wal_retention(machine, now, policy)
         machine = update_restarts(machine, now, policy)
     if isinstance(event, (events.Observed, events.DeadlinePassed)):
         machine = update_rejoins(forget_old_results(machine, policy), now, policy)

@@ -25,6 +25,7 @@ from failoverd.core.failover.salvage import (
     timeline_of_source,
     timeline_to_skip,
 )
+from failoverd.core.failover.switchover import successors_to_verify
 from failoverd.core.failover.sync_setting import is_strict, setting_at_promotion, strict_receivers
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.crash_restarts import restart_effects
@@ -46,6 +47,7 @@ from failoverd.core.reconcile.rolling_restart import (
 )
 from failoverd.core.reconcile.split_brain import measure_divergence_effects
 from failoverd.core.reconcile.start_gates import gate_effects
+from failoverd.core.reconcile.wal_retention import wal_retention_effects
 from failoverd.core.state import effects, states
 from failoverd.core.state.effect_traits import Starts, traits_of
 from failoverd.core.state.machine import Machine, mode_of
@@ -95,7 +97,7 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
     disarm, redirect = disarm_effects(machine), () if machine.hold else redirect_effects(machine)
     match machine.state:
         case states.Fencing() as state:
-            return fencing_effects(state, machine, disarm)
+            return fencing_effects(state, machine, policy, disarm)
         case states.Electing() as state:
             waiting = [
                 n for n in state.standbys if n not in machine.frozen and n not in state.failed
@@ -155,6 +157,7 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
                 *upkeep_effects(machine, policy),
                 *slot_effects(machine),
                 *refresh_effects(machine, policy),
+                *wal_retention_effects(machine),
                 *redirect,
                 *(arm_effects(machine) or disarm),
             )
@@ -271,14 +274,18 @@ def returns_standbys(again: states.Fencing, machine: Machine) -> bool:
 
 
 def fencing_effects(
-    state: states.Fencing, machine: Machine, disarm: tuple[effects.DisarmDeadMan, ...]
+    state: states.Fencing,
+    machine: Machine,
+    policy: Policy,
+    disarm: tuple[effects.DisarmDeadMan, ...],
 ) -> tuple[effects.Effect, ...]:
     """Return the action that fences the primary, and the actions that can run at the same time."""
     unread = tuple(detach_effect(n, machine) for n in state.standbys if n not in machine.saved)
     if state.confirmed is not None:
         return ()
     if state.preparation is states.Preparation.CHECKPOINT:
-        return (effects.Checkpoint(state.primary, machine.epoch), *unread)
+        successors = successors_to_verify(state, policy)
+        return (effects.Checkpoint(state.primary, machine.epoch, successors), *unread)
     if state.preparation is states.Preparation.PAUSE:
         return (*(disarm or pause_effects(state, machine)), *unread)  # Hold no client meanwhile.
     if state.mode is effects.StopMode.FAST and disarm:

@@ -61,7 +61,7 @@ from failoverd.daemon.configuration_changes import (
 )
 from failoverd.daemon.connections import hosts_of, nodes_of, read_targets, redirect_targets
 from failoverd.daemon.dead_man_renewal import RenewalResult
-from failoverd.daemon.dry_run import check_warnings, dry_run_document
+from failoverd.daemon.dry_run import check_warnings, dry_run_document, shortfall_warnings
 from failoverd.daemon.end_to_end import ChangedResult
 from failoverd.daemon.journaled_machine import StepDone
 from failoverd.daemon.keeper_orders import KeeperSetup, host_id
@@ -542,6 +542,9 @@ class Clusters:
         plan["warnings"] += check_warnings(
             machine, monitor.checks, candidate, is_switchover=isinstance(order, OperatorSwitchover)
         )
+        if candidate and isinstance(order, OperatorSwitchover):
+            shortfalls = await supervisor.wal_shortfalls(candidate)
+            plan["warnings"] += shortfall_warnings(candidate, shortfalls)
         return plan
 
     async def restart_plan(self, cluster: str, command: OperatorRestarts) -> RestartPlan:

@@ -44,6 +44,7 @@ from failoverd.effects.confirm_primary import DEFAULT_WRITE, LOCAL_WRITE, PRIMAR
 from failoverd.effects.context import Node
 from failoverd.effects.prepare_primary import CHECKPOINT, SETTING
 from failoverd.effects.promote import EXPIRES, GUARDED
+from failoverd.effects.retain_wal import Shortfall, shortfall_text
 from failoverd.effects.wal_consumers import Consumer, stall_warnings
 from failoverd.text import listed, on_one_line, sql_literal
 
@@ -122,6 +123,15 @@ def check_warnings(
         f"on {check.node}, the last readiness check found that {check.sentence}"
         for check in checks
         if (check.name, check.node, check.verdict) in wanted
+    ]
+
+
+def shortfall_warnings(candidate: NodeName, shortfalls: Sequence[Shortfall]) -> list[str]:
+    """Return a warning for each consumer of WAL that the candidate could leave with a gap."""
+    return [
+        f"{shortfall_text(candidate, [shortfall])}. Unless it catches up first, the switchover is"
+        " aborted, or leaves a gap in the backup with --lose-slots"
+        for shortfall in shortfalls
     ]
 
 

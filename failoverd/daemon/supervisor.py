@@ -87,6 +87,7 @@ from failoverd.effects.context import (
     WalOnDisk,
 )
 from failoverd.effects.primary_record import login_stamp
+from failoverd.effects.retain_wal import Shortfall, find_shortfalls
 from failoverd.effects.rolling_restart import read_next_starts
 from failoverd.effects.wal_consumers import Consumer, find_consumers
 from failoverd.journal.records import Record
@@ -222,6 +223,15 @@ class Supervisor:
             return ()
         attempt = Attempt(self._effect_context(), primary, "")
         return await find_consumers(attempt, self.policy.timeout_s)
+
+    async def wal_shortfalls(self, successor: NodeName) -> list[Shortfall]:
+        """Ask the servers which WAL the primary's consumers would miss after a switchover."""
+        report = self.machine.primary_report
+        if report.server is None or not report.writable or report.name not in self.nodes:
+            return []
+        attempt = Attempt(self._effect_context(), report.name, "")
+        lacking = await find_shortfalls(attempt, [successor], archives=report.server.archives)
+        return lacking.get(successor, [])
 
     def reload(self, setup: ClusterSetup) -> None:
         """Apply a new configuration, after any failover in progress has finished."""

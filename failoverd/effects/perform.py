@@ -32,6 +32,7 @@ from failoverd.effects.redirect.redirect import close_target, redirect
 from failoverd.effects.refresh import refresh
 from failoverd.effects.rejoin import checkpoint, rejoin
 from failoverd.effects.repoint import repoint
+from failoverd.effects.retain_wal import retain_wal
 from failoverd.effects.rolling_restart import stop_and_start
 from failoverd.effects.salvage import salvage
 from failoverd.effects.salvage_slots import salvage_slots
@@ -88,6 +89,7 @@ PERFORMED_BY: Mapping[type[effects.Effect], Callable[[Any, EffectContext], Await
     effects.MeasureDivergence: measure_divergence,
     effects.SetSynchronous: set_synchronous,
     effects.MaintainSlots: maintain_slots,
+    effects.RetainWal: retain_wal,
     effects.SetGate: set_gate,
     effects.WriteRecord: write_record,
     effects.Refresh: refresh,

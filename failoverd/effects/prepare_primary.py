@@ -43,19 +43,21 @@ RESERVE_S = 1.0
 async def reserve_wal_for_consumers(attempt: Attempt, old_primary: NodeName) -> None:
     """Create the slots of WAL consumers on a standby that is about to be promoted.
 
-    There they retain WAL from the last restartpoint, which the promotion's checkpoint would remove.
-    If this fails, `prepare_primary` creates them. Source: ReplicationSlotReserveWal in
+    They inherit the WAL that the standby has retained for them. Otherwise they retain WAL from the
+    last restartpoint, which the promotion's checkpoint would remove. If this fails,
+    `prepare_primary` creates them. Source: ReplicationSlotReserveWal in
     src/backend/replication/slot.c.
 
     If the old primary has left WAL unarchived, its own slot retains that WAL for the archiver.
     """
     context, memory = attempt.context, attempt.context.memory
     names = [slot.name for slot in consumer_slots(slots_to_inherit(memory), memory, context.nodes)]
+    inherited = " ".join(names)
     wal, node = context.wal.get(old_primary), context.nodes.get(old_primary)
     if wal and wal.epoch == attempt.epoch and wal.unarchived and node and node.replication:
         names.append(slot_name(old_primary))
     if names:
-        await attempt.act_now("slots", RESERVE_S, slots=" ".join(names))
+        await attempt.act_now("slots", RESERVE_S, slots=" ".join(names), inherited=inherited)
 
 
 async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> PrimaryPrepared:
@@ -83,7 +85,10 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
         attempt, [name for files in stopped.values() for name in files]
     )
     if missing:
-        created = await attempt.act_now("slots", context.limits.freeze_s, slots=" ".join(missing))
+        inherited = " ".join(sorted(slot.name for slot in of_consumers))
+        created = await attempt.act_now(
+            "slots", context.limits.freeze_s, slots=" ".join(missing), inherited=inherited
+        )
         if not created.done:
             why = (
                 "the new primary's replication slots could not be created"

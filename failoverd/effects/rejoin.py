@@ -37,6 +37,7 @@ from failoverd.effects.context import (
 from failoverd.effects.drain_logical_slots import drain_logical_slots
 from failoverd.effects.rejoin_arguments import copy_arguments, following_arguments, limit_arguments
 from failoverd.effects.repoint import missing_wal
+from failoverd.effects.retain_wal import secure_consumers
 from failoverd.effects.unused_slots import drop_unused_slots, slot_for_rejoin
 from failoverd.text import progress_suffix, shell_word
 from failoverd.transport.host import HostAnswer, HostExit
@@ -476,7 +477,7 @@ METHOD_TEXTS = {
 
 
 async def checkpoint(effect: Checkpoint, context: EffectContext) -> Checkpointed:
-    """Prepare a primary for shutdown: run a checkpoint and let logical consumers catch up.
+    """Prepare a primary for shutdown: run a checkpoint and let its consumers catch up.
 
     The result includes a current list of the primary's unreplicated data, such as unlogged tables.
     """
@@ -494,4 +495,6 @@ async def checkpoint(effect: Checkpoint, context: EffectContext) -> Checkpointed
         until = Instant(context.monotonic() + SHUTDOWN_DRAIN_S)
     drained = await drain_logical_slots(attempt, until)
     sentence = f"{effect.node} completed a checkpoint{note}{drained and f'; {drained}'}"
-    return Checkpointed(attempt.evidence(sentence), parse_inventory(done.fields))
+    lacking = await secure_consumers(attempt, effect.successors, until, archives=bool(unarchived))
+    sentence = "; ".join([sentence, *lacking.values()])
+    return Checkpointed(attempt.evidence(sentence), parse_inventory(done.fields), lacking)

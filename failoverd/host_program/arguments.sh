@@ -22,7 +22,7 @@ made_of '0-9A-Fa-f/' oldest_wal start until
 made_of '0-9A-F:/ ' history shutdown
 made_of '0-9A-F ' segments
 made_of 'a-z0-9_' ask method mode packer slot verb
-made_of 'a-z0-9_ ' forward slots
+made_of 'a-z0-9_ ' forward inherited slots
 made_of 'a-z_ -' unrelated_managers
 made_of 'A-Za-z0-9_.-' arming boot_id nonce
 made_of 'A-Za-z0-9_. -' incident owner witnesses

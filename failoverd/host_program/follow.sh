@@ -30,13 +30,14 @@ verb_upstream() {
 }
 
 # Create the physical slots in FD_slots that do not exist yet, and replace invalidated ones. They
-# reserve WAL immediately.
+# reserve WAL immediately. Those in FD_inherited also get the WAL that was retained for consumers.
 verb_slots() {
 	may_act
 	query not_made "select pg_drop_replication_slot(slot_name) from pg_replication_slots
 			 where slot_type = 'physical' and not active and wal_status = 'lost' and slot_name = any(string_to_array('$FD_slots', ' '));
 			select 'slot=' || slot_name || ' there' from pg_replication_slots
 			 where slot_name = any(string_to_array('$FD_slots', ' '));
+			$(inherit_retained_wal)
 			select 'slot=' || slot_name || ' made' from (
 			  select (pg_create_physical_replication_slot(name, true)).slot_name
 			    from unnest(string_to_array('$FD_slots', ' ')) as wanted(name)

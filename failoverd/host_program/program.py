@@ -58,6 +58,7 @@ NEWER_ARGUMENTS = frozenset(
         "forgotten",
         "free_space",
         "in_place",
+        "inherited",
         "locations",
         "oldest_wal",
         "packer",

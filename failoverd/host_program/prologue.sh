@@ -26,7 +26,7 @@ unset PGHOST PGHOSTADDR PGPORT PGUSER PGDATABASE PGPASSWORD PGPASSFILE PGSERVICE
 : "${FD_debian_cluster=}" "${FD_unrelated_managers=}" "${FD_start_command=}" "${FD_stop_command=}" "${FD_command_seconds=10}"
 : "${FD_immediate_seconds=2}" "${FD_start_seconds=60}"
 : "${FD_timeline=}" "${FD_start=}" "${FD_until=}"
-: "${FD_slots=}" "${FD_segments=}" "${FD_pids=}" "${FD_names_b64=}" "${FD_forgotten=}"
+: "${FD_slots=}" "${FD_inherited=}" "${FD_segments=}" "${FD_pids=}" "${FD_names_b64=}" "${FD_forgotten=}"
 : "${FD_count=}" "${FD_inline=}" "${FD_packer=}" "${FD_free_space=}" "${FD_explain_stall=}" "${FD_safeguards=}"
 # An older daemon sends FD_standbys. It is named here so that an installed program accepts it.
 : "${FD_arming=}" "${FD_sent=}" "${FD_ttl=}" "${FD_hold=}" "${FD_program=}"

@@ -77,16 +77,23 @@ find_later_timelines() {
 	return "$search_status"
 }
 
-# try_archive TIMELINE: ask for what a standby asks for when its stream ends, which is later timelines
-# and a segment that does not exist yet. Set ARCHIVE_STATUS to the higher exit status.
+# try_archive TIMELINE [CONDITION]: ask for what a standby asks for when its stream ends, which is later
+# timelines and, if CONDITION succeeds, a segment that does not exist yet. Set ARCHIVE_STATUS to the
+# higher exit status.
 try_archive() {
 	limit_fetches 3
-	fetch_archived "$(printf '%08X' "$1")7FFFFFFF00000000" &
+	{ ! "${2:-true}" || fetch_archived "$(printf '%08X' "$1")7FFFFFFF00000000"; } &
 	segment_trial=$!
 	find_later_timelines "$1"
 	wait "$segment_trial"
 	ARCHIVE_STATUS=$?
 	[ "$ARCHIVE_STATUS" -ge "$search_status" ] || ARCHIVE_STATUS=$search_status
+}
+
+# A standby that does not stream may be catching up from the archive. A request for a distant segment
+# would make pgBackRest and WAL-G discard the segments that they have prefetched for it.
+has_nothing_prefetched() {
+	[ "$(echo "select pg_is_in_recovery() and not exists (select from pg_stat_wal_receiver)" | sql 1)" != t ]
 }
 
 # try_restore_command COMMAND: report the result of try_archive for the readiness checks.
@@ -95,7 +102,7 @@ try_restore_command() {
 	RESTORE_COMMAND=$1
 	read_server_environment '[A-Za-z][A-Za-z0-9_]*'
 	read_own_timeline
-	try_archive "$OWN_TIMELINE"
+	try_archive "$OWN_TIMELINE" has_nothing_prefetched
 	say restore_command_ends "$ARCHIVE_STATUS"
 	[ "$ARCHIVE_TIMELINE" = "$OWN_TIMELINE" ] || say archive_timeline "$ARCHIVE_TIMELINE"
 }

@@ -444,8 +444,9 @@ follow_latest_timeline() {
 # mode that allows a server to start on it.
 configure_standby() {
 	[ -e "$1/standby.signal" ] || rejoin_failed "there is no standby.signal in $1"
+	# A node that needed no rewind still has the WAL that it retained for the consumers.
 	set +f
-	rm -rf "$1"/pg_replslot/*
+	for old_slot in "$1"/pg_replslot/*; do [ "${old_slot##*/}" = "$RETAINING_SLOT" ] || rm -rf "$old_slot"; done
 	set -f
 	move_password_to_file || rejoin_failed "the password file cannot be written"
 	# Unset any recovery target left by a restore, which would stop streaming and promote the server.

@@ -51,7 +51,8 @@ select (select system_identifier::text from pg_control_system()) as system_ident
        (select coalesce(json_agg(s), '[]')::text
           from (select a.application_name, host(a.client_addr) as client_address, w.state,
                        w.sync_state, w.flush_lsn::text as flush_lsn,
-                       a.datid is not null as is_logical
+                       a.datid is not null as is_logical,
+                       w.write_lsn is not null and w.replay_lsn is null as only_stores
                   from pg_stat_get_wal_senders() w, pg_stat_get_activity(w.pid) a) s) as senders,
        (select coalesce(json_agg(l), '[]')::text
           from (select slot_name, active, wal_status,

@@ -346,6 +346,8 @@ class SlotStatus(TypedDict):
     active: bool
     wal_status: str | None
     retained_bytes: int | None
+    has_consumer: NotRequired[bool]
+    """Whether it is a physical slot for something other than a node, such as a backup server."""
 
 
 class DivergenceStatus(TypedDict):

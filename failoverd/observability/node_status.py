@@ -10,6 +10,7 @@ from failoverd.core.commands.stopping_standby import (
     stop_warning,
     why_not_to_stop_yet,
 )
+from failoverd.core.diagnosis.consumer_slots import consumer_slots
 from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.core.diagnosis.memory import (
     backlog_bytes,
@@ -23,6 +24,7 @@ from failoverd.core.facts.cluster import (
     NodeReport,
     Now,
     ServerFacts,
+    Slot,
 )
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.facts.safeguards import GATE_PARTS
@@ -111,6 +113,7 @@ def node_status(
                 "active": slot.active,
                 "wal_status": slot.wal_status,
                 "retained_bytes": slot.retained_bytes,
+                "has_consumer": _has_consumer(slot, machine, policy),
             }
             for slot in (server.slots if server is not None else ())
         ],
@@ -310,6 +313,11 @@ def lag_bytes(report: NodeReport, machine: Machine) -> int | None:
     if machine.is_upgrading and machine.hold and machine.hold.has_stopped:
         return None  # The upgrade's tools restart the old server, and write WAL of their own.
     return max(0, machine.memory.primary_lsn - server.received_lsn)
+
+
+def _has_consumer(slot: Slot, machine: Machine, policy: Policy) -> bool:
+    is_lasting = slot.retained_bytes is not None and not slot.temporary
+    return is_lasting and bool(consumer_slots([slot], machine.memory, policy.nodes))
 
 
 def _last_role(report: NodeReport, machine: Machine) -> str:

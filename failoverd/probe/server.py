@@ -201,6 +201,7 @@ def _sender(row: Mapping[str, Any]) -> Sender:
         sync_state=row["sync_state"] or "",
         flush_lsn=_lsn(row["flush_lsn"]),
         is_logical=row["is_logical"],
+        only_stores=bool(row.get("only_stores")),
     )
 
 

@@ -21,6 +21,7 @@ ask() {
 	say sql_error "$answer"
 }
 
+# Backup tools such as Barman report no replay position, which tells them from standbys under any name.
 QUESTION="
 select json_build_object(
   'system_identifier', (select system_identifier::text from pg_control_system()),
@@ -43,7 +44,7 @@ select json_build_object(
   'slot', current_setting('primary_slot_name'),
   'replication_user', coalesce(substring(current_setting('primary_conninfo') from '(?:^| )user *= *''?([^ '']+)'), ''),
   'slots', (select coalesce(json_agg(json_build_object('name', slot_name, 'active', active, 'address', host(client_addr))), '[]')
-              from pg_replication_slots left join pg_stat_replication on pid = active_pid
+              from pg_replication_slots left join pg_stat_replication on pid = active_pid and replay_lsn is not null
              where slot_type = 'physical' and not temporary),
   'scram_replicators', array(select rolname from pg_authid where rolreplication and not rolsuper and rolpassword like 'SCRAM%'),
   'logical_slots', array(select slot_name from pg_replication_slots where slot_type = 'logical' and not temporary order by 1),
@@ -65,7 +66,7 @@ select json_build_object(
                  from pg_stat_wal_receiver),
   'standbys', (select coalesce(json_agg(json_build_object('name', application_name, 'address', host(client_addr), 'user', usename)), '[]')
                  from pg_stat_replication where state = 'streaming' and client_addr is not null
-                  and application_name not in ('pg_basebackup', 'pg_receivewal') and application_name !~ '^failoverd_keeper_'
+                  and replay_lsn is not null and application_name !~ '^failoverd_keeper_'
                   and pid not in (select active_pid from pg_replication_slots
                                    where slot_type = 'logical' and active_pid is not null)),
   'keepers', (select coalesce(json_agg(application_name), '[]') from pg_stat_replication

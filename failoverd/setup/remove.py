@@ -14,6 +14,7 @@ from dataclasses import dataclass
 import click
 
 from failoverd.core.facts.cluster import slot_name
+from failoverd.observability.consumer_warnings import lost_slot_warnings
 from failoverd.observability.documents import NodeStatus, Status
 from failoverd.setup import balancer_text, steps
 from failoverd.setup.addresses import resolved
@@ -435,6 +436,7 @@ def _consequences(removal: _Removal) -> Iterator[str]:
     if name not in status["nodes"]:
         return
     yield f"failoverd will no longer promote {name} or send reads to it."
+    yield from lost_slot_warnings(status, name, "the removal")
     if status["nodes"][name]["job"] == "rejoining":
         yield f"A rebuild of {name} that is in progress will be cancelled."
     for follower in _followers(removal.notes["addresses"], removal.members, status, name):

@@ -20,6 +20,7 @@ from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
 from failoverd.config.models import Configuration, Keeper
 from failoverd.config.policy import keeper_directory
+from failoverd.core.diagnosis.consumer_slots import RETAINING_SLOT
 from failoverd.setup import balancer_text, keeper_service, steps
 from failoverd.setup.confirmed_plan import ConfirmedPlan
 from failoverd.setup.hosts import SetupError, Shell, logged_in, this_machine
@@ -157,6 +158,20 @@ def _end_daemon_sessions(survey: Survey) -> None:
     for member in survey.running:
         if addresses := list(member.server.sql["daemons"]):
             member.host.machine.run(steps.end_sessions(member, addresses).act)
+
+
+def _release_retained_wal(survey: Survey) -> None:
+    """Drop the slots that only a daemon advances. One that remains is listed as a leftover."""
+    slot = f"from pg_replication_slots where slot_name = '{RETAINING_SLOT}'"
+    for member in survey.running:
+        if any(row["name"] == RETAINING_SLOT for row in member.server.sql["slots"]):
+            step = steps.sql_step(
+                member,
+                f"drop the replication slot {RETAINING_SLOT}",
+                f"select count(*) = 0 {slot}",
+                f"select pg_drop_replication_slot(slot_name) {slot};",
+            )
+            member.host.machine.run(step.act)
 
 
 def _keepers_left(
@@ -398,6 +413,7 @@ class _Undo:
         results += [self._undo(plan, entry) for entry in self._primary_gates]
         results.append(self._end_keeper())
         _end_daemon_sessions(self._survey)
+        _release_retained_wal(self._survey)
         on_hosts = [entry for entry in self.entries if entry.node]
         results += [self._undo(plan, entry) for entry in on_hosts[len(self._primary_gates) :]]
         for target, error in self._survey.failures.items():

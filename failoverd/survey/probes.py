@@ -221,7 +221,7 @@ select current_setting('server_version_num')::int as version,
                         'max_replication_slots', 'hot_standby', 'recovery_target_timeline',
                         'synchronous_standby_names', 'synchronous_commit', 'fsync',
                         'allow_alter_system', 'archive_mode', 'wal_keep_size',
-                        'synchronized_standby_slots')
+                        'synchronized_standby_slots', 'wal_segment_size')
             or name = any($1)) as settings,
        array_remove(array[
          case when pg_has_role('pg_monitor', 'usage') then 'pg_monitor' end,

@@ -71,6 +71,7 @@ REHEARSALS: Mapping[type[effects.Effect], Rehearsal] = {
     effects.Thaw: _WRITE_SETTINGS,
     effects.SetSynchronous: _WRITE_SETTINGS,
     effects.MaintainSlots: _WRITE_SETTINGS,
+    effects.RetainWal: _WRITE_SETTINGS,
     effects.Refresh: _WRITE_SETTINGS,
     effects.Salvage: _READ_WAL,
     effects.SalvageSlots: Rehearsal(

@@ -180,5 +180,11 @@ TIMED_ON_HOSTS: dict[type, Callable[[World, Any, Instant], Done]] = {
 }
 SPECIAL_CASES = (effects.Promote, effects.ReadSettings)
 """The effects that `performed` handles itself, because they do not take an epoch."""
-NOT_MODELLED = (effects.StopAndStart, effects.MaintainSlots, effects.SalvageSlots, effects.Refresh)
+NOT_MODELLED = (
+    effects.StopAndStart,
+    effects.MaintainSlots,
+    effects.RetainWal,
+    effects.SalvageSlots,
+    effects.Refresh,
+)
 """The effects that only rolling restarts and logical slots use. The simulator covers them."""

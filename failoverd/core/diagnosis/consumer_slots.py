@@ -16,12 +16,21 @@ from failoverd.core.facts.logical_slots import LOST
 CREATED = "reserved"
 """The `wal_status` of an owed slot that has been seen on the new primary."""
 
+RETAINING_SLOT = "failoverd_consumers"
+"""The slot with which a standby retains the WAL that the primary's consumers still need."""
+
+
+def retaining_slot(standby: ServerFacts) -> Slot | None:
+    """Return the standby's `RETAINING_SLOT`, unless it is missing or has been invalidated."""
+    valid = (s for s in standby.slots if s.wal_status not in ("", LOST))
+    return next((slot for slot in valid if slot.name == RETAINING_SLOT), None)
+
 
 def consumer_slots(
     slots: Iterable[Slot], memory: Memory, nodes: Collection[NodeName]
 ) -> tuple[Slot, ...]:
     """Return the physical slots that retain WAL for something other than a node."""
-    of_nodes = {*map(slot_name, nodes), *memory.custom_slots.values()}
+    of_nodes = {*map(slot_name, nodes), *memory.custom_slots.values(), RETAINING_SLOT}
     return tuple(
         slot
         for slot in slots
@@ -34,7 +43,8 @@ def slots_to_inherit(memory: Memory) -> tuple[Slot, ...]:
     """Return the primary's slots, and the physical ones that it should have inherited itself."""
     usable = (slot for slot in memory.slots_owed if not (slot.logical or slot.wal_status == LOST))
     owed = {slot.name: replace(slot, wal_status="") for slot in usable}
-    return (*(slot for slot in memory.slots if slot.name not in owed), *owed.values())
+    own = (slot for slot in memory.slots if slot.name not in (*owed, RETAINING_SLOT))
+    return (*own, *owed.values())
 
 
 def still_owed(

@@ -26,7 +26,6 @@ from operator import attrgetter
 
 from failoverd.core.diagnosis.overload import Overload, update_overload
 from failoverd.core.facts.cluster import (
-    COPY_CLIENTS,
     HOST_KEY,
     NO_HOST_KEY,
     SILENT,
@@ -758,7 +757,9 @@ def _application_names(
             sender.application_name
             for sender in server.senders
             if sender.client_address == node.host
-            and not (is_keeper(sender.application_name) or sender.application_name in COPY_CLIENTS)
+            # A client that has reported no position yet may still turn out to be a backup tool.
+            and sender.flush_lsn is not None
+            and not (is_keeper(sender.application_name) or sender.is_copy_client)
         }
         if len(names) == 1 and hosts.count(node.host) == 1:
             identified[name] = names.pop()

@@ -89,10 +89,17 @@ class Sender:
     sync_state: str
     flush_lsn: Lsn | None
     is_logical: bool = stored(False, added=True)
+    only_stores: bool = stored(False, added=True)
+    """Whether the client reports WAL as written but never as replayed, as pg_receivewal does."""
 
     @property
     def streams(self) -> bool:
         return self.state == STREAMING
+
+    @property
+    def is_copy_client(self) -> bool:
+        """Return whether the client is a backup tool, whatever its name, and so not a standby."""
+        return self.only_stores or self.application_name in COPY_CLIENTS
 
 
 @dataclass(frozen=True)
@@ -785,7 +792,8 @@ class FenceProof:
 
 PROOF_LIFETIME_S = 30.0
 COPY_CLIENTS = frozenset(
-    {"failoverd", "pg_basebackup", "pg_receivewal", "pg_rewind", "barman", "pgbackrest"}
+    {"failoverd", "pg_basebackup", "pg_receivewal", "pg_rewind", "pgbackrest"}
+    | {"barman", "barman_receive_wal", "barman_streaming_backup"}
 )
 """The application names of WAL receivers that are not standbys. The first is failoverd's copy."""
 

@@ -7,6 +7,7 @@ before the promotion can be undone.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis, describe, diagnose
@@ -264,7 +265,9 @@ def after_preparation(
     """
     diagnosis = diagnose(machine.view, machine.memory, policy)
     match event:
-        case Replied(effect=Checkpoint(), result=Checkpointed()):
+        case Replied(effect=Checkpoint(), result=Checkpointed(lacking_wal=lacking)):
+            if why := _why_consumers_forbid(state, lacking, machine, policy):
+                return _abort(state, why)
             state = replace(state, preparation=states.Preparation.PAUSE)
         case Replied(effect=Checkpoint()) if state.incident.is_host_shutdown:
             state = replace(state, preparation=states.Preparation.PAUSE)
@@ -284,6 +287,39 @@ def after_preparation(
         case _:
             return state
     return _finish_pausing(state, machine) if diagnosis in FINE else state
+
+
+def successors_to_verify(state: states.Fencing, policy: Policy) -> tuple[NodeName, ...]:
+    """Return the standbys that a switchover may promote, or none if it has no time for consumers.
+
+    The result ignores the latest probes, because a change would start the checkpoint again.
+    """
+    if state.incident.is_host_shutdown:
+        return ()
+    if state.incident.wanted is not None:
+        return (state.incident.wanted,)
+    return tuple(
+        n for n in sorted(state.standbys) if n in policy.nodes and not policy.nodes[n].never
+    )
+
+
+def _why_consumers_forbid(
+    state: states.Fencing, lacking: Mapping[NodeName, str], machine: Machine, policy: Policy
+) -> str:
+    """Return why the promotion could leave a backup with a gap that nobody accepted, or ""."""
+    if not lacking or state.incident.lose_slots:
+        return ""
+    successors = successors_to_verify(state, policy)
+    eligible = [node for node in successors if _elect(machine, node, policy).candidate == node]
+    reasons = [lacking[node] for node in eligible if node in lacking]
+    if not reasons:
+        return ""
+    others = [node for node in eligible if node not in lacking]
+    choice = f" To avoid the gap, add --to {others[0]}." if others else ""
+    return (
+        f"{'; '.join(reasons)}.{choice or ' Let it catch up first.'} To accept a gap in the backup,"
+        " add --lose-slots"
+    )
 
 
 def _new_obstacles(incident: states.Incident, machine: Machine, policy: Policy) -> tuple[str, ...]:

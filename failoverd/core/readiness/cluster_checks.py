@@ -6,7 +6,7 @@ import re
 
 from failoverd.core.diagnosis.memory import writable_servers
 from failoverd.core.diagnosis.stranded import is_stalled
-from failoverd.core.facts.cluster import COPY_CLIENTS, NodeName, Outcome, WallTime
+from failoverd.core.facts.cluster import NodeName, Outcome, WallTime
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.failover.preconditions import stops_within_s
 from failoverd.core.policy import Mode
@@ -117,7 +117,7 @@ def failover_possible(survey: Survey) -> Check | None:
 
 
 def unknown_walsenders(survey: Survey) -> Check | None:
-    """Only nodes of this cluster stream from the primary."""
+    """Only nodes of this cluster and backup tools stream from the primary."""
     server = survey.view.server(survey.primary)
     if server is None:
         return not_known("the primary is not responding")
@@ -126,13 +126,15 @@ def unknown_walsenders(survey: Survey) -> Check | None:
     unknown = sorted(
         (sender.application_name, sender.client_address.partition("/")[0])
         for sender in server.senders
-        if sender.application_name not in known_names | COPY_CLIENTS
+        if sender.application_name not in known_names
         and not sender.is_logical
-        and not (survey.policy.keeper and is_keeper(sender.application_name))
+        and not (
+            survey.policy.keeper if is_keeper(sender.application_name) else sender.is_copy_client
+        )
         and sender.client_address.partition("/")[0] not in addresses
     )
     if not unknown:
-        return passes("only nodes of this cluster stream from the primary")
+        return passes("only nodes of this cluster and backup tools stream from the primary")
     clients = [f"{name or 'unnamed'} from {address or 'localhost'}" for name, address in unknown]
     return warns(
         decisions.UNKNOWN_CLIENT,

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.policy import Policy
 from failoverd.core.readiness import decisions
+from failoverd.core.readiness.backup_checks import partial_segment_fault
 from failoverd.core.readiness.concerns import Concern
 from failoverd.core.readiness.difference_checks import harmful_differences, report
 from failoverd.core.readiness.fixes import RELOAD, alter_system, as_postgres, here, psql
@@ -178,9 +179,14 @@ Source: PostgreSQL documentation, "Archive Recovery".
 
 
 def restore_command(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """`restore_command` answers promptly, finds no later timeline, and uses no other node."""
+    """`restore_command` answers promptly, finds no later timeline, and uses no other node.
+
+    It does not pass `-P` or `--partial` to Barman.
+    """
     if not server.restore_command:
         return None
+    if fault := partial_segment_fault(node, server.restore_command, survey.memory.version):
+        return fault
     host = survey.found.hosts.get(node)
     tried = survey.found.rehearsals.get(node) if node == survey.primary else host
     exit_status = None if tried is None else tried.restore_command_ends

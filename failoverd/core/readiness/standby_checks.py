@@ -16,6 +16,7 @@ from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, ServerFacts, slo
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.failover.loss_estimate import wal_loss
 from failoverd.core.readiness import decisions
+from failoverd.core.readiness.backup_checks import wal_consumers
 from failoverd.core.readiness.fixes import RELOAD, Fix, alter_system, as_postgres, here, psql
 from failoverd.core.readiness.rehearsal_checks import would_hang_without
 from failoverd.core.readiness.survey import (
@@ -508,5 +509,5 @@ def _check_primary_setting(survey: Survey, node: NodeName, setting: str) -> Chec
 
 ROWS: tuple[Row, ...] = (
     *map(OfNode, (streaming, history, synchronous_identity, lag)),
-    *map(OfServer, (slots, logical_slots, primary_conninfo, synchronous)),
+    *map(OfServer, (slots, wal_consumers, logical_slots, primary_conninfo, synchronous)),
 )  # fmt: skip

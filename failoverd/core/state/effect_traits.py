@@ -122,6 +122,9 @@ TRAITS: Mapping[type[effects.Effect], EffectTraits] = {
     effects.MaintainSlots: EffectTraits(
         "maintain the logical slots of {node}",
         Queue.SETTINGS, Awaited.BY_JOB, Starts.NEVER),
+    effects.RetainWal: EffectTraits(
+        "make {node} retain WAL for the consumers of the primary's slots",
+        Queue.NONE, Awaited.BY_JOB, Starts.NEVER),
     effects.ArmDeadMan: EffectTraits(
         "arm the dead-man switch on {node}",
         Queue.DEAD_MAN, Awaited.BY_STATE, Starts.NEVER),

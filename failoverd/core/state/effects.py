@@ -361,8 +361,21 @@ class MeasureDivergence:
     attempt: int = 0
 
 
+@dataclass(frozen=True, slots=True)
 class Checkpoint(OnNode):
     """Run a checkpoint to shorten a clean shutdown. It may take minutes, but blocks no client."""
+
+    successors: tuple[NodeName, ...] = stored((), added=True)
+    """The standbys that should retain the WAL which the node's consumers still need."""
+
+
+@dataclass(frozen=True, slots=True)
+class RetainWal(OnNode):
+    """Make a standby retain the WAL that the consumers of the primary's slots still need."""
+
+    slots: tuple[str, ...] = ()
+    """The consumers' slots. Without any, the node stops retaining WAL."""
+    attempt: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -459,6 +472,7 @@ Effect = (
     | Retire
     | SetSynchronous
     | MaintainSlots
+    | RetainWal
     | ArmDeadMan
     | DisarmDeadMan
     | KeepDown

@@ -97,6 +97,7 @@ from failoverd.core.state.recovery import (
     PrimaryRecord,
     ServerRestart,
     SlotChange,
+    WalRetention,
 )
 from failoverd.core.state.rolling_restart import RollingRestart
 from failoverd.core.state.states import (
@@ -240,6 +241,9 @@ class Machine:
     """Whether `logical_slots` is `keep`."""
     slot_changes: Mapping[NodeName, SlotChange] = stored(
         factory=dict[NodeName, SlotChange], added=True, on_restart=CLEAR
+    )
+    wal_retention: Mapping[NodeName, WalRetention] = stored(
+        factory=dict[NodeName, WalRetention], added=True, on_restart=CLEAR
     )
     unsafe_slots: Mapping[NodeName, tuple[str, ...]] = stored(
         factory=dict[NodeName, tuple[str, ...]], added=True

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from failoverd.core.facts.cluster import Instant, NodeName, Timeline, WallTime
 from failoverd.core.facts.safeguards import GATE_PARTS, Safeguard
 from failoverd.core.facts.storage import CLEAR, CUSTOM, DEADLINE, NOW, RETRY, stored
-from failoverd.core.state.effects import MaintainSlots, Restart
+from failoverd.core.state.effects import MaintainSlots, Restart, RetainWal
 
 MAX_FAILED_STARTS = 3
 FAILED_STARTS_WINDOW_S = 600.0
@@ -157,3 +157,15 @@ class SlotChange:
     request: MaintainSlots
     retry_at: Instant | None = stored(None, timer=None)
     """When the next change may be requested, or None while this one has not been answered."""
+
+
+@dataclass(frozen=True, slots=True)
+class WalRetention:
+    """The latest request about the WAL that a node retains for the primary's consumers."""
+
+    request: RetainWal
+    settings_loaded: str
+    """When the node had last loaded its configuration at the time of the request."""
+    retry_at: Instant | None = stored(None, timer=None)
+    """When the request may be repeated, or None while it has not been answered."""
+    has_failed: bool = False

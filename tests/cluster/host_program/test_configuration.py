@@ -12,6 +12,7 @@ from failoverd.demo import postgres
 from failoverd.text import sql_literal
 from failoverd.transport.local import LocalHost
 from tests.cluster.harness import servers
+from tests.cluster.harness.salvage import hold_back
 from tests.cluster.harness.servers import host_client
 
 pytestmark = pytest.mark.long
@@ -124,6 +125,23 @@ async def test_readiness_reports_the_exit_status_of_restore_command(standby, com
     answer = await client.call("readiness")
     assert answer.field("restore_command_ends") == ends, answer.run.output
     assert answer.field("local_sql") == ""
+
+
+async def test_standby_that_does_not_stream_is_asked_for_no_segment(standby):
+    """Such a request empties the prefetch queues of pgBackRest and WAL-G."""
+    log = standby.data_dir / "requests"
+    command = "case %p in *tried*) echo %f >>requests ;; esac; exit 1"
+    postgres.sql(standby, f"alter system set restore_command = {sql_literal(command)};")
+    postgres.sql(standby, "select pg_reload_conf();")
+    servers.wait_until(
+        lambda: postgres.sql(standby, "show restore_command;") == command, "it is in force"
+    )
+    await host_client(standby).call("readiness")
+    assert sorted(log.read_text().split()) == ["000000017FFFFFFF00000000", "00000002.history"]
+    log.unlink()
+    hold_back(standby)
+    assert (await host_client(standby).call("readiness")).field("restore_command_ends") == "1"
+    assert log.read_text().split() == ["00000002.history"]
 
 
 async def test_readiness_reports_a_file_that_the_server_cannot_read(primary):

@@ -117,7 +117,7 @@ class Archive:
 
     def wait_until_complete(self, primary: DatabaseHost, timeout_s: float = 60) -> None:
         """Wait until the archive has all WAL that the primary has written, without a gap."""
-        _wait_for_all_wal(primary, self.files, "the archive", timeout_s)
+        wait_for_all_wal(primary, self.files, "the archive", timeout_s)
 
     def slow_down(self, seconds: int) -> None:
         """Delay every call by that long, or until `repair`."""
@@ -166,6 +166,7 @@ class BackupServer(Host):
         conninfo = (
             f"host={','.join(server.address for server in self._servers)} user={REPLICATION_ROLE}"
             " target_session_attrs=read-write connect_timeout=2 tcp_user_timeout=5000"
+            " application_name=barman_receive_wal"
         )
         receiver = [f"{self._servers[0].bin_dir}/pg_receivewal", "--no-loop", "-D", "/backup/wal"]
         receiver += ["--slot", self.slot, "--status-interval=1", "-d", conninfo]
@@ -188,7 +189,7 @@ class BackupServer(Host):
 
     def wait_until_complete(self, primary: DatabaseHost, timeout_s: float = 60) -> None:
         """Wait until this host has all WAL that the primary has written, without a gap."""
-        _wait_for_all_wal(primary, self.files, "the backup server", timeout_s)
+        wait_for_all_wal(primary, self.files, "the backup server", timeout_s)
 
     @property
     def log_text(self) -> str:
@@ -199,7 +200,7 @@ class BackupServer(Host):
         shutil.rmtree(self._storage / "wal", ignore_errors=True)
 
 
-def _wait_for_all_wal(
+def wait_for_all_wal(
     primary: DatabaseHost, files: Callable[[], Collection[str]], place: str, timeout_s: float
 ) -> None:
     """Complete the current segment, and wait for every file that a recovery up to it would read."""

@@ -68,6 +68,11 @@ def test_backup_server_that_cannot_resume_is_named_even_after_a_daemon_restart(l
         w.pg2.sql("select pg_promote()")
         daemon, error = lab.monitor.start_daemon(), "is not in this server's history"
     else:
+        # With this value, the standby retains no WAL for the backup server.
+        w.pg2.sql("alter system set max_slot_wal_keep_size = -1; select pg_reload_conf()")
+        w.pg2.wait_for_sql(
+            "select count(*) from pg_replication_slots where slot_name ~ 'cons'", "0"
+        )
         backup.stop_receiver()
         write_segments(w.pg1, 3)
         w.pg1.sql("checkpoint")

@@ -333,6 +333,7 @@ _ACTIONS: dict[str, Verb] = {
     "record": write_record,
     "slots": _needs_only_a_session,
     "drop_slots": _needs_only_a_session,
+    "retain_wal": _needs_only_a_session,
     "take_over": _needs_only_a_session,
     "checkpoint": _needs_only_a_session,
     "checkpoint_now": _needs_only_a_session,

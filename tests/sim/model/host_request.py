@@ -139,7 +139,7 @@ _ARGUMENTS: dict[str, tuple[str, Callable[[str], object]]] = {
 _IGNORED = frozenset({
     "data_dir", "bin_dir", "forward", "role", "secret_logins", "secret_settings", "source_conninfo",
     "copy_conninfo", "copy_from", "slot", "behind", "seconds", "fast_seconds", "hold", "limit",
-    "stall", "rate", "shutdown",
+    "stall", "rate", "shutdown", "inherited",
 })  # fmt: skip
 """The paths, logins and limits that make no difference to the model."""
 

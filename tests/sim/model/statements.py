@@ -26,6 +26,7 @@ from failoverd.effects import (
     received_wal,
     rejoin,
     repoint,
+    retain_wal,
     salvage_slots,
     wal_consumers,
 )
@@ -246,6 +247,11 @@ STATEMENTS: dict[str, Simulate] = {
     prepare_primary.COLLATION_MISMATCHES: lambda q: {"names": []},
     wal_consumers.SENDERS: lambda q: {"senders": "[]"},
     drain_logical_slots.BACKLOG: lambda q: {"target": str(q.replayed), "backlog_bytes": 0},
+    # It has no backup server and no archive either.
+    retain_wal.POSITIONS: lambda q: {"segment_bytes": 1, "redo": "0/0", "slots": "[]"},
+    retain_wal.RETAINED: lambda q: {"start": None},
+    retain_wal.UNARCHIVED: lambda q: {"oldest": None},
+    retain_wal.KEPT_FOR_ARCHIVER: lambda q: {"replayed": None},
 }
 
 COMMANDS: dict[str, Simulate] = {

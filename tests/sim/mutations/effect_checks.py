@@ -27,6 +27,7 @@ WITHOUT_DEFECT = {
     "refresh": 6,
     "rejoin": 23,
     "repoint": 11,
+    "retain_wal": 2,
     "salvage": 9,
     "salvage_slots": 3,
     "stand_by": 6,

@@ -206,6 +206,19 @@ def test_standby_is_identified_by_address_only_if_it_is_unique():
     assert watching(shared, primary=healthy(senders=senders)).machine.memory.application_names == {}
 
 
+@pytest.mark.parametrize(
+    "sender",
+    [
+        Sender("barman_receive_wal", PAIR.nodes[PG2].host, "streaming", "async", Lsn(HERE)),
+        Sender("vault", PAIR.nodes[PG2].host, "streaming", "async", Lsn(HERE), only_stores=True),
+        Sender("vault", PAIR.nodes[PG2].host, "catchup", "async", None),
+    ],
+)
+def test_absent_standby_does_not_take_the_name_of_a_backup_server_on_its_host(sender):
+    daemon = watching().sees(healthy(senders=(sender,)), gone())
+    assert daemon.machine.memory.name_on_primary(PG2) == "pg2"
+
+
 def test_sync_guarantee_persists_after_standby_is_lost():
     senders = (Sender("pg2", "", "streaming", "sync", Lsn(HERE)),)
     daemon = watching(primary=healthy(sync="pg2", senders=senders))

@@ -405,7 +405,7 @@ def test_failing_pooler_is_tried_before_the_clients_of_another_are_held():
 
 def test_clients_are_not_held_while_the_dead_man_switch_is_disarmed():
     daemon, disarm = checkpointed(POOLED), DisarmDeadMan(PG1, 1, 1)
-    kinds = set(map(type, fencing_effects(daemon.state, daemon.machine, (disarm,))))
+    kinds = set(map(type, fencing_effects(daemon.state, daemon.machine, READY, (disarm,))))
     assert kinds - {ReadSettings} == {DisarmDeadMan}
 
 

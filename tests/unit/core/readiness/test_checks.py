@@ -488,7 +488,7 @@ def test_lost_host_fails_only_one_check():
     assert "ping 192.0.2.12" in failed[0].fix
 
 
-NOT_FOR_PLAIN_PAIR = {"keeper", "synchronous_commit", "sites", "removed_settings"}
+NOT_FOR_PLAIN_PAIR = {"keeper", "synchronous_commit", "sites", "removed_settings", "wal_consumers"}
 """These checks do not apply to an asynchronous pair without sites, and have their own tests."""
 
 

@@ -1,0 +1,90 @@
+"""Checks of what backup tools need from a standby, and of what they leave in its settings."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+
+from failoverd.core.diagnosis.consumer_slots import consumer_slots, retaining_slot
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.readiness.concerns import caution, hazard
+from failoverd.core.readiness.fixes import RELOAD, as_postgres, here, psql
+from failoverd.core.readiness.survey import (
+    Check,
+    ServerReadiness,
+    Survey,
+    combined,
+    fails,
+    passes,
+    warns,
+)
+from failoverd.text import shell_word, size, sql_literal
+
+CONSUMER_AWAY = hazard(
+    "wal_consumers", "A failover to {node} could break a backup.", as_primary=True
+)
+CONSUMER_BEHIND = caution(
+    "wal_consumers", "A connected consumer is catching up, and a switchover waits for it."
+)
+
+SEGMENT_BYTES = 16 * 2**20
+
+
+def wal_consumers(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
+    """The standby retains the WAL that [backup servers](backups.md) have yet to receive."""
+    primary, standby = survey.view.server(survey.primary), survey.view.server(node)
+    if primary is None or standby is None or survey.policy.nodes[node].never:
+        return None
+    slots = consumer_slots(primary.slots, survey.memory, survey.policy.nodes)
+    slots = tuple(slot for slot in slots if slot.retained_bytes is not None and not slot.temporary)
+    if not (slots and standby.streams and primary.written_lsn and standby.received_lsn):
+        return None
+    own = retaining_slot(standby)
+    kept_bytes = primary.written_lsn - standby.received_lsn + ((own and own.retained_bytes) or 0)
+    # A consumer that keeps up still confirms only complete segments.
+    margin_bytes = 2 * int(server.settings.get("wal_segment_size") or SEGMENT_BYTES)
+    problems: list[Check] = []
+    for slot in slots:
+        behind_bytes = slot.retained_bytes or 0
+        if behind_bytes <= kept_bytes + margin_bytes:
+            continue
+        message = (
+            f"the consumer of the slot {slot.name} is {size(behind_bytes)} behind, and this standby"
+            " does not retain all of that WAL: a failover could leave it with a gap"
+        )
+        if slot.active:
+            problems.append(warns(CONSUMER_BEHIND, message, here("let the consumer catch up")))
+            continue
+        drop = psql(f"select pg_drop_replication_slot({sql_literal(slot.name)})")
+        note = "only if the consumer is gone for good; otherwise connect it to the primary"
+        fix = as_postgres(survey.primary or "", drop, note)
+        problems.append(warns(CONSUMER_AWAY, message, fix))
+    return combined(problems) or passes(
+        "no consumer of the primary's WAL is far behind this standby"
+    )
+
+
+_PARTIAL = "((barman-wal-restore|get-wal)[^;|&]*) (-[zj]*P[zj]*|--part[a-z]*)(?![A-Za-z-])"
+"""Matches Barman's option --partial, in Python and in PostgreSQL. Group 1 precedes the option."""
+
+
+def partial_segment_fault(node: NodeName, restore_command: str, version: int) -> Check | None:
+    """Return a failure if Barman may return the segment that it is still receiving.
+
+    Barman pads that segment to its full size, and writes the option into `restore_command` itself
+    during a restore. A standby asks the archive as soon as its stream ends, and replaces its own
+    copy with the answer. Source: KeepFileRestoredFromArchive in xlogarchive.c.
+    """
+    if not re.search(_PARTIAL, restore_command):
+        return None
+    # The server edits the command, which may contain a secret.
+    edited = f"regexp_replace(current_setting($$restore_command$$), $${_PARTIAL}$$, $$\\1$$)"
+    statement = f"select format($$alter system set restore_command = %L$$, {edited})"
+    command = f"psql -XAtc {shell_word(statement)} | psql && {psql(RELOAD)}"
+    note = "then restart PostgreSQL with failoverd restart" if version < 140000 else ""
+    failure = fails(
+        "this node's restore_command asks Barman for incomplete segments (--partial): as a standby"
+        " that loses its primary, it could overwrite its own WAL and lose acknowledged commits",
+        as_postgres(node, command, note),
+    )
+    return replace(failure, endangers_cluster=True)

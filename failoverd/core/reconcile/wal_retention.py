@@ -1,0 +1,116 @@
+"""Make each candidate retain the WAL that the primary's consumers have yet to receive.
+
+A backup server's slot exists only on the primary. Each standby that could be promoted therefore has
+one slot, `RETAINING_SLOT`, which follows the slowest consumer. A promotion copies the consumers'
+slots from it. It is advanced only in large steps, because each costs a call and a journal entry.
+
+Without consumers, nothing here runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from failoverd.core.diagnosis.consumer_slots import (
+    RETAINING_SLOT,
+    consumer_slots,
+    retaining_slot,
+    slots_to_inherit,
+)
+from failoverd.core.facts.cluster import NodeName, Now, ServerFacts, is_due, next_retry
+from failoverd.core.policy import Mode, Policy
+from failoverd.core.reconcile.nodes import is_calm, streams_on
+from failoverd.core.state.effects import RetainWal
+from failoverd.core.state.events import Replied
+from failoverd.core.state.machine import Machine, mode_of
+from failoverd.core.state.recovery import WalRetention
+from failoverd.core.state.results import EffectFailed
+
+MIN_STEP_BYTES = 32 * 2**20
+RETRY_S, LONGEST_REPEAT_S, LONGEST_RETRY_S = 2.0, 60.0, 3600.0
+
+
+def update_wal_retention(machine: Machine, now: Now, policy: Policy) -> Machine:
+    """Request a change of each node whose slot is missing, outdated or no longer needed."""
+    memory, primary = machine.memory, machine.view.server(machine.memory.primary)
+    of_consumers = consumer_slots(slots_to_inherit(memory), memory, policy.nodes)
+    consumers = tuple(sorted(slot.name for slot in of_consumers))
+    has_slot = any(_has_slot(report.server) for report in machine.view.nodes.values())
+    if not (consumers or has_slot or machine.wal_retention):
+        return machine
+    # A new primary shows its consumers only once it has been prepared.
+    is_settled = is_calm(machine) and memory.primary not in machine.jobs
+    may_act = machine.can_choose_epoch and mode_of(machine, policy) is not Mode.OBSERVE
+    if primary is None or not (is_settled and may_act):
+        return machine
+    # Arming the dead-man switch would otherwise overtake a request with the epoch 0.
+    machine = replace(machine, epoch=machine.epoch or machine.next_epoch)
+    retention: dict[NodeName, WalRetention] = {}
+    for node, settings in policy.nodes.items():
+        server = machine.view.server(node)
+        if server is None or machine.kept_out(node) or memory.is_of_another_cluster(server):
+            continue
+        slots = () if server is primary or settings.never else consumers
+        # A standby that does not stream gets no slot, but one that it has is still advanced.
+        if _has_slot(server) or (slots and streams_on(server, memory)):
+            request, last = RetainWal(node, machine.epoch, slots), machine.wal_retention.get(node)
+            retention[node] = _next_retention(request, last, server, primary, now)
+    return replace(machine, wal_retention=retention)
+
+
+def _has_slot(server: ServerFacts | None) -> bool:
+    return server is not None and any(slot.name == RETAINING_SLOT for slot in server.slots)
+
+
+def _next_retention(
+    request: RetainWal,
+    last: WalRetention | None,
+    server: ServerFacts,
+    primary: ServerFacts,
+    now: Now,
+) -> WalRetention:
+    # After a reload or a restart, the host verifies again that the slot has a limit.
+    if last is None or last.settings_loaded != server.settings_loaded:
+        return WalRetention(request, server.settings_loaded)
+    if replace(last.request, attempt=0) != request:
+        return WalRetention(request, server.settings_loaded)
+    if last.retry_at is None:
+        return last
+    if request.slots and _is_current(request.slots, server, primary) and not last.has_failed:
+        return replace(last, request=request)
+    if not is_due(last.retry_at, now):
+        return last
+    return WalRetention(replace(request, attempt=last.request.attempt + 1), server.settings_loaded)
+
+
+def _is_current(consumers: tuple[str, ...], standby: ServerFacts, primary: ServerFacts) -> bool:
+    """Return whether the standby's slot is valid, and retains little that no consumer needs."""
+    slot = retaining_slot(standby)
+    if slot is None:
+        return False
+    needed_bytes = max(
+        (other.retained_bytes or 0 for other in primary.slots if other.name in consumers), default=0
+    )
+    # A standby keeps about max_wal_size anyway.
+    max_wal_bytes = 0 if standby.slot_settings is None else standby.slot_settings.max_wal_bytes
+    return (slot.retained_bytes or 0) - needed_bytes < max(MIN_STEP_BYTES, max_wal_bytes // 4)
+
+
+def wal_retention_effects(machine: Machine) -> Iterator[RetainWal]:
+    """Yield the requests that have not been answered, unless a failover has outdated them."""
+    for _, retention in sorted(machine.wal_retention.items()):
+        if retention.retry_at is None and retention.request.epoch == machine.epoch:
+            yield retention.request
+
+
+def record_wal_retention(machine: Machine, reply: Replied, effect: RetainWal, now: Now) -> Machine:
+    """Record the reply to a request. A later poll shows when it must be repeated."""
+    retention = machine.wal_retention.get(effect.node)
+    if retention is None or retention.request != effect:
+        return machine
+    has_failed = isinstance(reply.result, EffectFailed)
+    longest_s = LONGEST_RETRY_S if has_failed else LONGEST_REPEAT_S
+    retry_at = next_retry(now, effect.attempt, RETRY_S, longest_s)
+    retention = replace(retention, retry_at=retry_at, has_failed=has_failed)
+    return replace(machine, wal_retention={**machine.wal_retention, effect.node: retention})

@@ -1,0 +1,103 @@
+"""Planned work leaves no gap in the WAL of a backup server that is behind, or else asks first."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness.backups import BackupServer
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.planned import planned, wait_until_all_stream
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(400)]
+
+RETAINS = "select count(*) from pg_replication_slots where slot_name = 'failoverd_consumers'"
+
+
+def write_burst(primary, standby):
+    """Write 64 MB of WAL, and let the standby remove all that it does not retain on purpose."""
+    for _ in range(4):
+        primary.sql("select pg_logical_emit_message(true, 'load', repeat('x', 16000000))")
+    primary.sql("checkpoint")
+    end = primary.sql("select pg_current_wal_lsn()")
+    standby.wait_for_sql(f"select pg_last_wal_replay_lsn() >= '{end}'", "t")
+    standby.sql("checkpoint")  # The restartpoint that checkpoint_timeout would bring.
+
+
+def pair_with_backup_server(lab, **standby_settings):
+    pg1, pg2 = lab.pair(synchronous=False)
+    for server in (pg1, pg2):
+        server.configure({"wal_keep_size": "0", **(standby_settings if server is pg2 else {})})
+        server.reload()
+    backup = BackupServer.create(lab, (pg1, pg2))
+    w = planned(lab, servers=(pg1, pg2), rate=20)
+    backup.wait_until_complete(pg1)
+    return w, backup
+
+
+@pytest.mark.systemd
+@pytest.mark.parametrize("work", ["switchover", "reboot"])
+def test_backup_server_behind_a_slow_link_has_no_gap(lab, work):
+    site = FailoverdSite(lab, 1, FailoverdSite.server_kind)
+    site.create_cluster()
+    old, new = site.servers
+    old.sql("select pg_create_physical_replication_slot('pg2', true)")
+    new.sql("alter system set primary_slot_name = 'pg2'; select pg_reload_conf()")
+    backup = BackupServer.create(lab, site.servers)
+    site.run_setup()
+    site.start_clients()
+    site.wait_until_protected()
+
+    lab.network.limit_rate(old, backup, "8mbit")
+    write_burst(old, new)
+    assert old.sql("select active from pg_replication_slots where slot_name = 'backup'") == "t"
+    assert len(backup.files()) < 4
+    if work == "switchover":
+        site.monitor.failoverd("switchover", "--yes")
+        lab.network.remove_rate_limit(old)
+    else:
+        site.reboot(old)
+    site.wait_until_protected()
+    assert site.primary is new
+    backup.wait_until_complete(new, 25)
+    new.wait_for_sql(RETAINS, "0")
+    old.wait_for_sql(RETAINS, "1")
+    site.monitor.failoverd("setup", "--undo", "--yes", timeout_s=120)
+    assert old.sql(RETAINS) == "0"
+
+
+def test_disconnected_backup_server_has_no_gap_after_a_drill_and_a_crash(lab):
+    w, backup = pair_with_backup_server(lab)
+    w.pg2.wait_for_sql(RETAINS, "1")
+    backup.stop_receiver()
+    write_burst(w.pg1, w.pg2)
+    output = lab.monitor.failoverd("drill", "--yes", timeout_s=120).stdout
+    assert "does not retain" not in output
+    wait_until_all_stream(w)
+    write_burst(w.pg1, w.pg2)
+    w.pg1.kill9_all()
+    w.wait(lambda: not w.pg2.in_recovery, 60, "pg2 takes over")
+    w.pg2.sql("checkpoint")
+    backup.start_receiver()
+    backup.wait_until_complete(w.pg2)
+
+
+def test_switchover_to_a_standby_without_the_wal_is_aborted_or_waits(lab):
+    w, backup = pair_with_backup_server(lab, max_slot_wal_keep_size="-1")
+    backup.stop_receiver()
+    write_burst(w.pg1, w.pg2)
+    assert w.pg2.sql(RETAINS) == "0"
+    assert "could leave it with a gap" in lab.monitor.failoverd("check", check=False).stdout
+    assert "pg2 does not retain" in lab.monitor.failoverd("switchover", "--dry-run").stdout
+    aborted = lab.monitor.failoverd("switchover", "--yes", check=False)
+    print(aborted.stdout, aborted.stderr)  # noqa: T201
+    assert aborted.returncode == 1
+    assert "add --lose-slots" in aborted.stdout + aborted.stderr
+    assert not w.pg1.in_recovery
+
+    lab.network.limit_rate(w.pg1, backup, "40mbit")
+    backup.start_receiver()
+    w.pg1.wait_for_sql("select active from pg_replication_slots where slot_name = 'backup'", "t")
+    assert (
+        "pg2 does not retain" in lab.monitor.failoverd("switchover", "--yes", timeout_s=120).stdout
+    )
+    backup.wait_until_complete(w.pg2)
