@@ -14,9 +14,9 @@ from failoverd.effects.context import Attempt, EffectContext, Node
 from failoverd.effects.credentials import try_login
 from failoverd.effects.logins import TrialLogin
 from failoverd.effects.repoint import CONNINFO, own_setting
-from failoverd.text import size
+from failoverd.text import listed, size
 
-LIMIT_S = 6.0
+LIMIT_S = 8.0
 
 
 async def refresh(effect: Refresh, context: EffectContext) -> Refreshed:
@@ -46,6 +46,11 @@ def _replication_password(node: Node) -> str:
 
 async def _refresh_limit(attempt: Attempt) -> str:
     answer = attempt.done(await attempt.act_now("refresh_limit", LIMIT_S))
+    if slots := answer.fields.get("released"):
+        return (
+            f"Terminated the WAL sender of the slot {listed(slots)} on {attempt.name}: it exceeded"
+            " max_slot_wal_keep_size, and blocked a checkpoint"
+        )
     if (limit_mb := answer.number("slots_keep_mb")) is None:
         return f"max_slot_wal_keep_size on {attempt.name} was left as it is"
     return (

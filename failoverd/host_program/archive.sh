@@ -24,7 +24,7 @@ verb_unarchived() {
 # they have archived before, so a repeated call skips the segments that this timeline has taken over.
 verb_take_over() {
 	may_act
-	bound_slots "$(cat "$DATA/$LIMIT_RECORD" 2>/dev/null)"
+	bound_slots
 	each_entry "$DATA/$LATER_TIMELINES" show_timeline # A standby asks for skipped timelines too.
 	there=$(ls "$DATA/pg_wal") || cannot "pg_wal cannot be read"
 	read_own_timeline
@@ -57,26 +57,4 @@ give_up_archiving() {
 
 give_up_file() {
 	case $1 in *.ready) mv -f "$1" "${1%.ready}.done" 2>/dev/null || : ;; esac
-}
-
-# This file holds the megabytes of the last limit that failoverd set. Its name makes a rewind or a
-# copy treat it like postgresql.auto.conf (is_of_this_node).
-LIMIT_RECORD=max_slot_wal_keep_size.record
-
-# bound_slots MEGABYTES: limit the WAL that slots retain to half of the free space, so that consumers
-# that never return cannot fill the disk. Add the slots' backlog, which is on the disk already. Keep an
-# explicit max_slot_wal_keep_size, even if it is unlimited, unless it equals MEGABYTES.
-bound_slots() {
-	is_number "$1" || set -- none
-	backlog=$(echo "select (select coalesce(max(pg_current_wal_lsn() - restart_lsn), 0)::int8 >> 20
-		from pg_replication_slots where wal_status <> 'lost')
-		from pg_settings where name = 'max_slot_wal_keep_size'
-		 and (source = 'default' or setting = '$1' and sourcefile like '%/postgresql.auto.conf')" | sql)
-	free=$(say_free)
-	{ is_number "$backlog" && [ -n "$free" ]; } || return 0
-	kept=$((${free##*=} / 2097152)) # the last value is for the WAL file system
-	[ "$kept" -ge 64 ] || kept=64
-	kept=$((kept + backlog))
-	echo "$kept" | replace_owned "$DATA/$LIMIT_RECORD" || :
-	write_settings "$(set_to max_slot_wal_keep_size "${kept}MB")" && reload true >/dev/null && say slots_keep_mb "$kept"
 }

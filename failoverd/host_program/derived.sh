@@ -31,14 +31,26 @@ has_outdated_limit() {
 	read_slot_limit 2 && is_number "$SLOT_LIMIT" && is_limit_outdated "$SLOT_LIMIT" "$SLOT_BACKLOG"
 }
 
-# Succeed unless the recorded limit is right for any backlog that fits in pg_wal. That saves a query.
-may_have_outdated_limit() {
-	{ read -r recorded <"$DATA/$LIMIT_RECORD"; } 2>/dev/null && is_number "$recorded" && is_number "$WAL_SEGMENT" &&
+# A checkpoint terminates the WAL sender of a slot that exceeds the limit, and waits for it. If the
+# receiver's host is lost, that sender blocks for minutes while it writes its error, and no WAL is
+# removed meanwhile. A second signal ends it. Source: InvalidatePossiblyObsoleteSlot in
+# src/backend/replication/slot.c, and ProcessClientWriteInterrupt in src/backend/tcop/postgres.c.
+BLOCKING_SLOTS="from pg_replication_slots where active and wal_status in ('unreserved', 'lost')
+	and exists (select from pg_stat_activity where backend_type = 'checkpointer' and wait_event = 'ReplicationSlotDrop')"
+
+has_blocking_slot() { [ "$(echo "select count(*) > 0 $BLOCKING_SLOTS" | sql 2)" = t ]; }
+
+# Succeed if the limit is outdated, or cannot take effect. The size of pg_wal bounds the backlog, so
+# the server is rarely asked.
+needs_limit_refresh() {
+	{ read -r recorded_limit <"$DATA/$LIMIT_RECORD"; } 2>/dev/null && is_number "$recorded_limit" && is_number "$WAL_SEGMENT" &&
 		SLOT_ROOM=$(slot_room_mb "$DATA/pg_wal") || return 1
 	set +f
 	set -- "$DATA"/pg_wal/????????????????????????
 	set -f
-	is_limit_outdated "$recorded" 0 || is_limit_outdated "$recorded" "$(($# * WAL_SEGMENT / 1048576))"
+	wal_mb=$(($# * WAL_SEGMENT / 1048576))
+	[ "$wal_mb" -le "$recorded_limit" ] || ! has_blocking_slot || return 0
+	{ is_limit_outdated "$recorded_limit" 0 || is_limit_outdated "$recorded_limit" "$wal_mb"; } && has_outdated_limit
 }
 
 # The new limit is the slots' backlog, which is on the disk already, plus their share of the free space.
@@ -54,9 +66,25 @@ record_slot_limit() {
 	say slots_keep_mb "$NEW_LIMIT"
 }
 
+# bound_slots [first]: limit the WAL that slots retain, so that consumers that never return cannot fill
+# the disk. With `first`, an existing limit stays.
+bound_slots() {
+	read_slot_limit 10 && { [ "$#" = 0 ] || [ "$SLOT_LIMIT" = -1 ]; } || return 0
+	draft_slot_limit || :
+	write_slot_limit && reload true >/dev/null && record_slot_limit
+}
+
 # The lock is not held while the server is asked, because a fence would have to wait for it.
 verb_refresh_limit() {
 	check_identity
+	if has_blocking_slot; then
+		may_act
+		exec 9<&-
+		output=$(echo "select 'released=' || slot_name, pg_terminate_backend(active_pid) $BLOCKING_SLOTS" | sql 2) ||
+			not_done not_refreshed "$(complaint "$output")"
+		printf '%s\n' "$output" | sed 's/|.*//'
+		finish 0 released ""
+	fi
 	has_outdated_limit || finish 0 current ""
 	may_act
 	{ draft_slot_limit && write_slot_limit; } 2>/dev/null || not_done not_refreshed "$(unwritten "$DATA/postgresql.auto.conf")"
@@ -87,6 +115,6 @@ verb_refresh_passfile() {
 # Add what is outdated to a `status` reply. Call `facts` first.
 say_outdated() {
 	[ "$PID_FILE_STATUS" = ready ] && is_in_scan "$PID_FILE_PID" || return 0
-	! { may_have_outdated_limit && has_outdated_limit; } || say outdated slot_limit
+	! needs_limit_refresh || say outdated slot_limit
 	! has_outdated_passfile || say outdated passfile
 }

@@ -171,6 +171,7 @@ verb_status() {
 		keep_spares
 		say_full_directories
 		say_safeguards
+		say_outdated
 	fi
 	if [ -n "$FD_explain_stall" ] && [ -n "$PROCESSES" ]; then
 		say_oldest_wal

@@ -9,6 +9,6 @@ class Derived(enum.StrEnum):
     """The host program reports these values, and the journal stores them."""
 
     SLOT_LIMIT = "slot_limit"
-    """failoverd's own `max_slot_wal_keep_size`, which depends on the free space."""
+    """failoverd's own `max_slot_wal_keep_size`, which no longer fits or cannot take effect."""
     PASSFILE = "passfile"
     """A standby's copy of the replication password."""

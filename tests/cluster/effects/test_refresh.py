@@ -1,0 +1,184 @@
+"""The slot limit follows the free space, and a standby's password file follows the secret."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+from dataclasses import replace
+
+import pytest
+
+from failoverd.config.models import Replication
+from failoverd.core.facts.cluster import Epoch, NodeName
+from failoverd.core.facts.derived import Derived
+from failoverd.core.state.effects import Refresh
+from failoverd.core.state.results import EffectFailed, Refreshed
+from failoverd.demo import postgres
+from failoverd.effects.perform import perform
+from failoverd.effects.refresh import passfile_arguments
+from failoverd.transport.host import host_facts
+from tests.cluster.harness import servers
+from tests.cluster.harness.effect_context import effect_context
+from tests.cluster.harness.full_disk import small_disk
+from tests.cluster.harness.servers import host_client, monotonic, wait_until
+
+pytestmark = pytest.mark.long
+
+PG2 = NodeName("pg2")
+RECORD = "max_slot_wal_keep_size.record"
+LIMIT = "select setting from pg_settings where name = 'max_slot_wal_keep_size';"
+
+
+async def outdated(server, **arguments):
+    answer = await host_client(server).call("status", safeguards="0", **arguments)
+    return host_facts(answer, monotonic()).outdated
+
+
+async def refresh(server, subject=Derived.SLOT_LIMIT, context=None):
+    effect = Refresh(NodeName(server.name), Epoch(7), subject, 0)
+    return await perform(effect, context or effect_context(server))
+
+
+def set_setting(server, name, value):
+    postgres.sql(server, f"alter system set {name} = '{value}'; select pg_reload_conf();")
+    query = f"select setting from pg_settings where name = '{name}';"
+    wait_until(lambda: postgres.sql(server, query) == str(value), "the setting is in effect")
+
+
+def write_as_owner(server, name, text):
+    file, owner = server.data_dir / name, server.data_dir.stat()
+    file.write_text(f"{text}\n")
+    file.chmod(0o600)
+    os.chown(file, owner.st_uid, owner.st_gid)
+    return file
+
+
+def set_own_limit(server, limit_mb, record=RECORD):
+    write_as_owner(server, record, limit_mb)
+    set_setting(server, "max_slot_wal_keep_size", limit_mb)
+
+
+async def assert_limit_becomes(server, expected_mb):
+    assert await outdated(server) == {Derived.SLOT_LIMIT}
+    result = await refresh(server)
+    assert isinstance(result, Refreshed), result
+    recorded = (server.data_dir / RECORD).read_text().strip()
+    wait_until(lambda: postgres.sql(server, LIMIT) == recorded, "the limit is in effect")
+    assert int(recorded) == pytest.approx(expected_mb, rel=0.1)
+    assert not await outdated(server)
+
+
+def free_mb(server):
+    return shutil.disk_usage(server.data_dir).free >> 20
+
+
+@pytest.fixture
+def on_own_disk(installation, work_dir, running):
+    with small_disk(work_dir / "disk", "ext4") as disk:
+        server = servers.start_primary(installation, disk.place)
+        try:
+            yield server
+        finally:
+            servers.end(server)
+
+
+async def test_own_limit_shrinks_and_grows_with_the_free_space(on_own_disk):
+    server, first_mb = on_own_disk, free_mb(on_own_disk) // 2
+    set_own_limit(server, first_mb)
+    assert not await outdated(server)
+    with (server.directory / "tables").open("wb") as tables:
+        os.posix_fallocate(tables.fileno(), 0, first_mb << 20)
+        await assert_limit_becomes(server, 64)
+        tables.truncate(0)
+        os.fsync(tables.fileno())
+    await assert_limit_becomes(server, first_mb)
+
+
+async def test_growing_backlog_neither_raises_the_limit_nor_is_cut_off(on_own_disk):
+    server = on_own_disk
+    postgres.sql(server, "select pg_create_physical_replication_slot('away', true);")
+    set_own_limit(server, free_mb(server) // 2)
+    for _ in range(6):
+        postgres.sql(
+            server, "select pg_logical_emit_message(true, '', ''); select pg_switch_wal();"
+        )
+        assert not await outdated(server)
+    backlog = "select (pg_current_wal_lsn() - restart_lsn)::int8 >> 20 from pg_replication_slots;"
+    set_own_limit(server, 5000)
+    room_mb = max(64, free_mb(server) // 2)
+    await assert_limit_becomes(server, int(postgres.sql(server, backlog)) + room_mb)
+
+
+async def test_only_a_limit_that_failoverd_has_set_is_changed(standby):
+    assert not await outdated(standby)
+    write_as_owner(standby, RECORD, 99999998)
+    for value in (99999999, -1):
+        set_setting(standby, "max_slot_wal_keep_size", value)
+        assert not await outdated(standby)
+        assert "left as it is" in (await refresh(standby)).evidence.sentence
+        assert postgres.sql(standby, LIMIT) == str(value)
+    set_own_limit(standby, 99999997, f"{RECORD}.new")  # A power cut has interrupted a change.
+    assert await outdated(standby) == {Derived.SLOT_LIMIT}
+    await refresh(standby)
+    wait_until(lambda: int(postgres.sql(standby, LIMIT)) < 99999997, "the limit is lowered")
+
+
+async def test_blocked_wal_sender_does_not_keep_the_limit_from_taking_effect(primary, standby):
+    postgres.sql(primary, "select pg_create_physical_replication_slot('lost', true);")
+    set_setting(standby, "primary_slot_name", "lost")
+    slot = "select active, wal_status from pg_replication_slots;"
+    wait_until(lambda: postgres.sql(primary, slot) == "t|reserved", "the slot is used")
+    set_setting(primary, "wal_keep_size", 0)
+    set_own_limit(primary, 16)
+    receiver = int(postgres.sql(standby, "select pid from pg_stat_wal_receiver;"))
+    os.kill(receiver, signal.SIGSTOP)
+    try:
+        postgres.sql(primary, "select pg_logical_emit_message(true, '', repeat('x', 64 << 20));")
+        # Each reload wakes the sender, which then fills what is left of its socket's buffer.
+        sent = "select pg_reload_conf(), pg_sleep(0.4); select sent_lsn from pg_stat_replication;"
+        wait_until(lambda: len({postgres.sql(primary, sent) for _ in range(3)}) == 1, "it stalls")
+        await host_client(primary).act("checkpoint")
+        waits = "select wait_event from pg_stat_activity where backend_type = 'checkpointer';"
+        wait_until(lambda: postgres.sql(primary, waits) == "ReplicationSlotDrop", "it is blocked")
+        assert await outdated(primary) == {Derived.SLOT_LIMIT}
+        result = await refresh(primary)
+        assert "Terminated the WAL sender of the slot lost" in result.evidence.sentence
+        wait_until(lambda: postgres.sql(primary, slot) == "f|lost", "the slot is invalidated")
+    finally:
+        os.kill(receiver, signal.SIGCONT)
+
+
+async def test_standby_gets_a_new_password_once_its_upstream_accepts_it(primary, standby, tmp_path):
+    postgres.sql(primary, "create role copier login replication password 'old';")
+    rules = primary.data_dir / "pg_hba.conf"
+    rules.write_text(f"host replication copier 127.0.0.1/32 scram-sha-256\n{rules.read_text()}")
+    postgres.sql(primary, "select pg_reload_conf();")
+    passfile = write_as_owner(standby, "replication.pgpass", "*:*:*:*:old")
+    conninfo = f"host=127.0.0.1 port={primary.port} user=copier passfile=replication.pgpass"
+    set_setting(standby, "primary_conninfo", conninfo)
+    secret = tmp_path / "replication"
+    secret.touch(mode=0o600)
+    secret.write_text("old\n")
+    context = effect_context(primary, standby)
+    node = replace(context.nodes[PG2], replication=Replication(user="copier", password_file=secret))
+    context = replace(context, nodes={**context.nodes, PG2: node})
+    assert not await outdated(standby, **passfile_arguments(node))
+
+    secret.write_text("n:e w\n")
+    assert await outdated(standby, **passfile_arguments(node)) == {Derived.PASSFILE}
+    assert not await outdated(standby, **passfile_arguments(node) | {"role": "another"})
+    refused = await refresh(standby, Derived.PASSFILE, context)
+    assert isinstance(refused, EffectFailed)
+    assert "password authentication failed" in refused.evidence.sentence
+    assert passfile.read_text() == "*:*:*:*:old\n"
+
+    postgres.sql(primary, "alter role copier password 'n:e w';")
+    result = await refresh(standby, Derived.PASSFILE, context)
+    assert isinstance(result, Refreshed), result
+    assert "e w" not in repr((refused, result))
+    assert not await outdated(standby, **passfile_arguments(node))
+    postgres.stop(standby)
+    postgres.start(standby)
+    streams = "select count(*) from pg_stat_replication where usename = 'copier';"
+    wait_until(lambda: postgres.sql(primary, streams) == "1", "the standby has reconnected")
