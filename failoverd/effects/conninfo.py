@@ -14,6 +14,8 @@ from failoverd.config.models import Replication
 from failoverd.transport.addresses import fallback_address
 
 REVOCATION_LISTS = ("sslcrl", "sslcrldir")
+PASSFILE = "replication.pgpass"
+"""The file in the data directory that holds the password for a primary_conninfo of failoverd's."""
 
 
 def host_options(host: str) -> dict[str, str]:
@@ -62,6 +64,11 @@ def setting(name: str, value: str) -> str:
 def passfile_line(password: str) -> str:
     """Format a password file line. It matches any host, as only one connection uses the file."""
     return "*:*:*:*:" + password.replace("\\", "\\\\").replace(":", "\\:")
+
+
+def has_stored_password(options: Mapping[str, str]) -> bool:
+    """Return whether the password is in the options or in PASSFILE, where `setup` replaces it."""
+    return "password" in options or options.get("passfile", "").rpartition("/")[2] == PASSFILE
 
 
 def conninfo_to(conninfo: str, host: str, port: int) -> str:

@@ -15,7 +15,12 @@ from failoverd.config.models import Replication
 from failoverd.config.policy import password
 from failoverd.core.facts.cluster import TRIAL_LOGIN_NAME, NodeName
 from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginPurpose, LoginTrial
-from failoverd.effects.conninfo import host_options, replication_options, write_conninfo
+from failoverd.effects.conninfo import (
+    has_stored_password,
+    host_options,
+    replication_options,
+    write_conninfo,
+)
 from failoverd.effects.context import Node
 from failoverd.transport.host import HostAnswer
 from failoverd.transport.login_errors import login_error, login_outcome, refused_address
@@ -119,6 +124,7 @@ def _parse_trial(login: TrialLogin, status: str, output: str, cluster: str) -> L
     output = output.replace("\t", "\n")
     user, database = login.options.get("user", ""), login.options.get("dbname", "")
     trial = LoginTrial(login.purpose, login.server, LoginOutcome.OK, user, database)
+    trial = replace(trial, has_stored_password=has_stored_password(login.options))
     row = _ROW.search(output) if status == "0" else None
     if row is None:
         output = "timeout expired" if status in _KILLED else output

@@ -146,11 +146,17 @@ case " $VERBS " in *" ${FD_verb-} "*) ;; *) refuse "this operation is not allowe
 
 # Replace the pinned arguments with their installed values, and refuse a request that differs. The
 # port is exempt for `reach`, which probes another node, and for `virtual_ip`, which involves no
-# server.
+# server. STALE_PINS names those that differ without being refused, for the readiness checks.
+STALE_PINS=''
+# shellcheck disable=SC2153 # program.py prepends PINNED
 for name in $PINNED; do
 	case "$name $FD_verb" in 'port reach' | 'port virtual_ip') continue ;; esac
-	eval "requested=\${FD_$name-} pinned=\$PINNED_$name"
+	eval "requested=\${FD_$name-} pinned=\$PINNED_$name is_sent=\${FD_$name+yes}"
 	# shellcheck disable=SC2154 # assigned by eval
+	[ "$requested" = "$pinned" ] || case $name:$is_sent in
+	*_command:yes | server_log:yes | state_dir:yes | unrelated_managers:yes) STALE_PINS="$STALE_PINS $name" ;;
+	debian_cluster:* | service:*) [ -z "$requested" ] || [ -z "$pinned" ] || STALE_PINS="$STALE_PINS $name" ;;
+	esac
 	# The daemon detects these two again each time, so ignore its values instead of refusing.
 	case $name in debian_cluster | service) requested= ;; esac
 	# A changed restore command must not keep the node from being copied by other means.

@@ -168,7 +168,7 @@ verb_readiness() {
 	identity=$(stat -L -c %u "$FD_data_dir" 2>/dev/null) ||
 		finish "$EXIT_NO_DATA_DIR" no_data_dir "no data directory at $FD_data_dir"
 	say user "$(id -un)"
-	say program "$DIGEST"
+	say program "$DIGEST" stale_pins "${STALE_PINS-}"
 	say knows_gate yes knows_describe yes knows_rehearsal yes knows_relations yes knows_slots yes
 	say_utilities # before begin_step replaces `timeout`
 	clean_up_bypass 1

@@ -21,6 +21,7 @@ from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import Installation, NodeName
 from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE
 from failoverd.daemon.connections import installed_program
+from failoverd.effects.conninfo import has_stored_password
 from failoverd.setup import steps
 from failoverd.setup.findings import Member, replicates_from
 from failoverd.setup.hosts import SetupError
@@ -237,8 +238,7 @@ def _conninfo_steps(
         changes.append(f"application_name={member.name}")
     if password and options.get("user") == user:
         is_new = not has_password(primary.server.sql["passwords"].get(user, ""), password)
-        has_file = options.get("passfile", "").rpartition("/")[2] == steps.PASSFILE
-        if options["password"] != password if "password" in options else is_new or has_file:
+        if options.get("password") != password and (is_new or has_stored_password(options)):
             options["password"] = password
             changes.append(f"the current password of {user}")
     if changes:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from failoverd.config.grants import OF_PG_REWIND, grants, quoted, replication_grants
 from failoverd.core.readiness.server_checks import MANAGED, PRIVILEGES, grant_statements
-from failoverd.effects.conninfo import passfile_line, write_conninfo
+from failoverd.effects.conninfo import PASSFILE, passfile_line, write_conninfo
 from failoverd.host_program.program import utilities_for
 from failoverd.setup.findings import Member
 from failoverd.setup.step_kinds import Kind, subject_of
@@ -23,8 +23,6 @@ from failoverd.text import hba_rule, sql_literal
 SUDOERS = "/etc/sudoers.d/failoverd_setup"
 DONE, TO_DO = 0, 8
 RELOAD = "select pg_reload_conf() \\g /dev/null\n"
-PASSFILE = "replication.pgpass"
-"""The file in the data directory that holds the password for a primary_conninfo of setup's."""
 UNLOGGED = "-c log_min_messages=panic -c track_activities=off -c pg_stat_statements.track=none"
 """The options of a session whose statements contain a secret.
 

@@ -213,6 +213,7 @@ class ReadinessFindings(Findings):
 
         async def probe() -> tuple[Look, HostReadiness | None]:
             arguments = {**node.arguments, "address": await _ipv4(node.address.host)}
+            arguments["copy_command"] = "\n".join(node.copy.restore_argv)
             return await look_at_host_readiness(
                 node.host, arguments, clock.monotonic, clock.wall, REACH_S, previous
             )

@@ -10,8 +10,10 @@ from failoverd.core.readiness.neighbors import Needrestart, Neighbors, Responder
 from failoverd.transport.host import HostAnswer
 
 REPLY_S, AGAIN_S = 3.0, 0.5
-REQUEST = b"HEAD /liveness HTTP/1.0\r\n\r\n"
+LIVENESS = "/liveness"
 """The responder answers this with 404 and without a query. Any status counts as an answer."""
+STREAMING = "/replica?replication_state=streaming"
+PASSES, FAILS = b"200", b"503"
 
 
 def parse_neighbors(answer: HostAnswer) -> Neighbors:
@@ -47,15 +49,33 @@ async def ask_responder(node_host: str, responder: Responder) -> ResponderReply:
 
     Those are usually the same, and the second request is then a retry.
     """
-    first = await _ask(node_host, responder.port)
-    if first is ResponderReply.ANSWERED:
-        return first
-    await asyncio.sleep(AGAIN_S)
-    second = await _ask(responder.address or node_host, responder.port)
-    return first if second is ResponderReply.NO_CONNECTION else second
+    host, first = node_host, await _ask(node_host, responder.port, LIVENESS)
+    reply = first
+    if isinstance(first, ResponderReply):
+        await asyncio.sleep(AGAIN_S)
+        host = responder.address or node_host
+        reply = await _ask(host, responder.port, LIVENESS)
+    if isinstance(reply, ResponderReply):
+        is_closed = reply is ResponderReply.NO_CONNECTION
+        return first if is_closed and isinstance(first, ResponderReply) else reply
+    lacks_upstream = await _lacks_upstream(host, responder.port)
+    return ResponderReply.NO_UPSTREAM if lacks_upstream else ResponderReply.ANSWERED
 
 
-async def _ask(host: str, port: int) -> ResponderReply:
+async def _lacks_upstream(host: str, port: int) -> bool:
+    """Return whether a streaming standby is neither synchronous nor asynchronous, twice in a row.
+
+    Both checks need the responder's own login to the upstream, with its copy of the password.
+    """
+    once = (STREAMING, PASSES), ("/sync", FAILS), ("/async", FAILS)
+    for path, status in (*once, *once, once[0]):
+        if await _ask(host, port, path) != status:
+            return False
+    return True
+
+
+async def _ask(host: str, port: int, path: str) -> bytes | ResponderReply:
+    """Return the HTTP status, or why there is none."""
     try:
         async with asyncio.timeout(REPLY_S):
             reader, writer = await asyncio.open_connection(host, port)
@@ -63,8 +83,7 @@ async def _ask(host: str, port: int) -> ResponderReply:
         return ResponderReply.NO_CONNECTION
     with contextlib.closing(writer), contextlib.suppress(OSError, asyncio.IncompleteReadError):
         async with asyncio.timeout(REPLY_S):
-            writer.write(REQUEST)
+            writer.write(f"HEAD {path} HTTP/1.0\r\n\r\n".encode())
             if await reader.readexactly(5) == b"HTTP/":
-                await reader.read(4096)
-                return ResponderReply.ANSWERED
+                return (await reader.read(4096)).partition(b" ")[2][:3]
     return ResponderReply.NO_ANSWER

@@ -156,6 +156,7 @@ def host_readiness(
         can_list_relations=answer.field("knows_relations") == "yes",
         can_copy_slots=answer.field("knows_slots") == "yes",
         program_outdated=answer.field("program") != digest(),
+        stale_settings=tuple(answer.field("stale_pins").split()),
         login_s=max(0.0, round_trip_s - int(answer.field("took")) / CENTISECONDS),
         clock_ahead_s=_clock_ahead_s(int(answer.field("clock")), asked_at, answered_at),
     )
@@ -221,7 +222,7 @@ select current_setting('server_version_num')::int as version,
                         'max_replication_slots', 'hot_standby', 'recovery_target_timeline',
                         'synchronous_standby_names', 'synchronous_commit', 'fsync',
                         'allow_alter_system', 'archive_mode', 'wal_keep_size',
-                        'synchronized_standby_slots', 'wal_segment_size')
+                        'synchronized_standby_slots', 'wal_segment_size', 'max_slot_wal_keep_size')
             or name = any($1)) as settings,
        array_remove(array[
          case when pg_has_role('pg_monitor', 'usage') then 'pg_monitor' end,

@@ -18,6 +18,7 @@ LOW_WAL_SPACE = hazard("disk_space", "{node} has little room for WAL.")
 NO_ROOM_FOR_COPY = caution("disk_space", "Room for a base backup is needed only if a rewind fails.")
 UNIT_RESTARTS = caution("unit_restart", "A restart by systemd only delays a failover.")
 OTHER_RELEASE = caution("host_program", "The program of another release works.")
+STALE_PROGRAM = hazard("host_program", "The host program on {node} has outdated settings.")
 REMOVES_IPC = hazard("shared_memory", "A logout on {node} can stop PostgreSQL.")
 SLOW_SYNC = caution("host_utilities", "A slow `sync` matters only if a second fault stalls a disk.")
 

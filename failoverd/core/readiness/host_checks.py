@@ -38,6 +38,7 @@ from failoverd.core.readiness.fixes import (
     start_server,
 )
 from failoverd.core.readiness.neighbors import open_port
+from failoverd.core.readiness.slot_limit import oversized_slot_limit
 from failoverd.core.readiness.survey import (
     Check,
     HostReadiness,
@@ -47,12 +48,14 @@ from failoverd.core.readiness.survey import (
     Row,
     ServerReadiness,
     Survey,
+    Verdict,
+    combined,
     fails,
     not_known,
     passes,
     warns,
 )
-from failoverd.text import hba_rule, shell_word, size, span
+from failoverd.text import hba_rule, listed, shell_word, size, span
 
 WAL_SPACE_FAIL_BYTES, WAL_SPACE_WARN_BYTES = 128 << 20, 1 << 30
 REQUIRED_TOOLS = ("pg_ctl", "pg_controldata", "pg_isready", "psql")
@@ -240,7 +243,15 @@ def disk_space(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
     """The disks have 1 GB free for WAL, and room for a new base backup.
 
     Less space is a warning. Less than 128 MB or no free inode, for WAL or for data, is a failure.
+    A `max_slot_wal_keep_size` that exceeds the free space is a warning too.
     """
+    space, limit = _free_space_result(survey, node, host), oversized_slot_limit(survey, node, host)
+    if limit is None or space.failed:
+        return space
+    return combined([space, limit]) if space.verdict is Verdict.WARN else limit
+
+
+def _free_space_result(survey: Survey, node: NodeName, host: HostReadiness) -> Check:
     free = host.wal_free_bytes
     grow = here(f"enlarge the file system of pg_wal on {node}, or remove whatever retains WAL")
     if free is not None and free < WAL_SPACE_FAIL_BYTES:
@@ -308,17 +319,23 @@ def unit_restart(survey: Survey, node: NodeName, host: HostReadiness) -> Check |
 
 def host_program(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The copy of failoverd's program that is installed on the host, if any, is up to date."""
-    if not host.program_outdated:
-        return passes("the host program is from this release")
     name = shell_word(node)
-    return warns(
-        decisions.OTHER_RELEASE,
-        "the host program is from another release: it works, but may lack newer features",
-        here(
-            "failoverd setup",
-            f"this updates the host program; to print it instead: failoverd host-program {name}",
-        ),
-    )
+    note = f"this updates the host program; to print it instead: failoverd host-program {name}"
+    update = here("failoverd setup", note)
+    if host.stale_settings:
+        keys = listed(_CONFIGURATION_KEYS.get(n, f"postgres.{n}") for n in host.stale_settings)
+        message = f"the host program still uses an earlier value of {keys}"
+        return warns(decisions.STALE_PROGRAM, message, update)
+    if host.program_outdated:
+        message = "the host program is from another release: it works, but may lack newer features"
+        return warns(decisions.OTHER_RELEASE, message, update)
+    return passes("the host program is from this release")
+
+
+_CONFIGURATION_KEYS = {
+    "copy_command": "the restore command in `rebuild`",
+    "state_dir": "postgres.host_state_dir",
+}
 
 
 def other_manager(survey: Survey, node: NodeName) -> Check | None:

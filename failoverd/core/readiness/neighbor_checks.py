@@ -37,6 +37,10 @@ UNCERTAIN_RESPONDER = caution(
     "If no responder can be reached, the firewalls may admit only the load balancers. A late answer"
     " follows the load.",
 )
+RESPONDER_LACKS_UPSTREAM = caution(
+    "responder", "Only some checks for read pools need the login to the upstream."
+)
+_ANSWERS = frozenset({ResponderReply.ANSWERED, ResponderReply.NO_UPSTREAM})
 NETWORKD_REMOVES_ADDRESS = hazard(
     "redirect_to_node",
     "Restarting systemd-networkd on {node} would remove the virtual IP.",
@@ -73,7 +77,16 @@ def responder(survey: Survey, node: NodeName) -> Check | None:
     if host is None or host.neighbors.responder is None or node not in replies:
         return None
     port = host.neighbors.responder.port
-    if replies[node] is ResponderReply.ANSWERED:
+    # A standby believes for a while that it still streams from a lost server.
+    upstream = survey.memory.upstreams.get(node) or survey.primary
+    if replies[node] is ResponderReply.NO_UPSTREAM and survey.view.server(upstream) is not None:
+        return warns(
+            RESPONDER_LACKS_UPSTREAM,
+            f"the responder cannot ask {upstream} about this standby, so /sync and /async fail, and"
+            " lag limits may fail too",
+            here("failoverd setup", "this updates its password and its pg_hba.conf rules"),
+        )
+    if replies[node] in _ANSWERS:
         return passes(f"health checks are answered on port {port}")
     consequence = "a load balancer would send no connections to this node"
     if host.neighbors.responder.is_stopped:
@@ -95,7 +108,7 @@ def responder(survey: Survey, node: NodeName) -> Check | None:
             f"the responder on port {port} accepted a connection, but did not answer in time",
             as_root(node, "journalctl -n 20 -u 'failoverd-health*'", "look for errors or overload"),
         )
-    is_exception = ResponderReply.ANSWERED in replies.values()
+    is_exception = not _ANSWERS.isdisjoint(replies.values())
     return warns(
         UNSEEN_BY_BALANCER if is_exception else UNCERTAIN_RESPONDER,
         f"failoverd cannot connect to the responder on port {port}; a load balancer that cannot"

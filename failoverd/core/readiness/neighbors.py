@@ -43,6 +43,8 @@ class ResponderReply(enum.Enum):
     NO_CONNECTION = enum.auto()
     NO_ANSWER = enum.auto()
     """The connection was accepted, but no HTTP response arrived in time."""
+    NO_UPSTREAM = enum.auto()
+    """It answers on a streaming standby, but fails the checks for which it asks the upstream."""
 
 
 @dataclass(frozen=True, slots=True)

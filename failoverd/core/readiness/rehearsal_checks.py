@@ -371,6 +371,8 @@ def _fix(survey: Survey, node: NodeName, trial: LoginTrial) -> Fix:
             f"let {node} reach PostgreSQL on {server}",
             f"check the firewall, listen_addresses, and replication_host of {server}",
         )
+    if fix := _password_fix(survey, node, trial):
+        return fix
     if is_own:
         return as_postgres(
             node,
@@ -384,6 +386,31 @@ def _fix(survey: Survey, node: NodeName, trial: LoginTrial) -> Fix:
         if trial.outcome is LoginOutcome.NO_PRIVILEGE
         else "this prints the role's definition; its password and certificates must match the"
         " `replication` section",
+    )
+
+
+def _password_fix(survey: Survey, node: NodeName, trial: LoginTrial) -> Fix | None:
+    """Return the fix for a refused login with a copy of the `replication` role's password.
+
+    The login with failoverd's own file shows whether that file or only the copy is out of date.
+    """
+    logins = survey.found.rehearsals[node].logins or ()
+    server = _server_of(survey, node, trial)
+    role_login = next(
+        (t for t in logins if t.purpose is LoginPurpose.STREAM_AS_ROLE and t.server == server), None
+    )
+    is_refused = trial.outcome is LoginOutcome.REFUSED and trial.has_stored_password
+    if not is_refused or role_login is None or role_login.user != trial.user:
+        return None
+    if role_login.outcome is LoginOutcome.OK:
+        is_own = trial.purpose in (LoginPurpose.RECONNECT, LoginPurpose.FOLLOW)
+        note = f"this gives {node} the current password of {trial.user}"
+        return here("failoverd setup", note) if is_own else None
+    return as_postgres(
+        survey.primary or "the primary",
+        psql(f'\\password "{trial.user}"'),
+        "enter the password of failoverd's `replication` section; or correct that section's"
+        " password or certificates",
     )
 
 

@@ -49,6 +49,8 @@ class LoginTrial:
     error: str = ""
     seen_from: str = ""
     """The client address that the server named when its pg_hba.conf rejected the test login."""
+    has_stored_password: bool = False
+    """Whether its password was in the connection string, or in the file that failoverd writes."""
 
     @property
     def failed(self) -> bool:

@@ -32,6 +32,18 @@ def environment(program, request):
     }
 
 
+def forced_command_host(program):
+    class ForcedCommandHost(LocalHost):
+        """Runs the installed program in place of each command, as sshd does."""
+
+        def _words(self, timeout_s, *shell):
+            request = shlex.join(super()._words(timeout_s, *shell))
+            variables = [f"{name}={value}" for name, value in environment(program, request).items()]
+            return ("env", *variables, str(program))
+
+    return ForcedCommandHost(PG1, monotonic)
+
+
 def test_refusal_is_logged_with_the_client_address_and_without_the_request(program):
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as syslog:
         syslog.bind(str(program.parent / "log"))
@@ -54,17 +66,30 @@ def test_session_that_is_closed_unused_is_not_logged_as_a_refusal(program):
 
 
 async def test_check_shows_the_reason_even_if_syslog_is_not_running(program):
-    class ForcedCommandHost(LocalHost):
-        """Runs the installed program in place of each command, as sshd does."""
-
-        def _words(self, timeout_s, *shell):
-            request = shlex.join(super()._words(timeout_s, *shell))
-            variables = [f"{name}={value}" for name, value in environment(program, request).items()]
-            return ("env", *variables, str(program))
-
-    host = ForcedCommandHost(PG1, monotonic)
+    host = forced_command_host(program)
     look, _ = await look_at_host_readiness(host, {"data_dir": "/elsewhere"}, monotonic, wall, 10)
     survey = readiness.no_host(PG1, look.outcome, look.detail, look.code)(readiness.healthy())
     (check,) = (check for check in readiness.checks_of(survey, "ssh_login") if check.node == PG1)
     expected = "(refused: the requested data_dir differs from the value installed on this host)"
     assert expected in check.sentence
+
+
+@pytest.mark.parametrize(
+    ("configured", "stale"),
+    [
+        ({}, ()),
+        ({"copy_command": "restore\nold", "stop_command": "stop", "service": ""}, ()),
+        ({"copy_command": "restore\nnew"}, ("copy_command",)),
+        ({"stop_command": "", "service": "new"}, ("service", "stop_command")),
+    ],
+)
+async def test_installed_value_that_is_used_instead_of_the_configured_one_is_reported(
+    tmp_path, configured, stale
+):
+    (tmp_path / "PG_VERSION").write_text("16\n")
+    pins = {"copy_command": "restore\nold", "stop_command": "stop", "service": "old"}
+    server = {"data_dir": str(tmp_path), "bin_dir": str(tmp_path), "port": "1"}
+    host = forced_command_host(install(tmp_path, pins | server))
+    look, facts = await look_at_host_readiness(host, server | configured, monotonic, wall, 20)
+    assert facts is not None, look
+    assert facts.stale_settings == stale

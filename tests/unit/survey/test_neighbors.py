@@ -71,6 +71,26 @@ async def test_only_an_http_response_is_an_answer(node_host, response, expected)
 
 
 @pytest.mark.parametrize(
+    ("passing", "expected"),
+    [
+        ((), ResponderReply.ANSWERED),
+        (("/replica", "/sync"), ResponderReply.ANSWERED),
+        (("/replica", "/async"), ResponderReply.ANSWERED),
+        (("/replica",), ResponderReply.NO_UPSTREAM),
+    ],
+)
+async def test_streaming_standby_must_be_synchronous_or_asynchronous(passing, expected):
+    async def serve(reader, writer):
+        path = (await reader.readuntil(b"\r\n\r\n")).decode().split()[1]
+        writer.write(b"HTTP/1.0 %d\r\n\r\n" % (200 if path.startswith(passing) else 503))
+        writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1") as server:
+        responder = Responder("", server.sockets[0].getsockname()[1])
+        assert await neighbors.ask_responder("127.0.0.1", responder) is expected
+
+
+@pytest.mark.parametrize(
     ("listens", "expected"),
     [(False, ResponderReply.NO_CONNECTION), (True, ResponderReply.NO_ANSWER)],
 )

@@ -21,7 +21,7 @@ from tests.support.readiness import (
 )
 from tests.support.scripted_failover import PG1, PG2
 
-ANSWERED, NO_CONNECTION, NO_ANSWER = ResponderReply
+ANSWERED, NO_CONNECTION, NO_ANSWER, _ = ResponderReply
 
 
 def result(name, node, *changes):
