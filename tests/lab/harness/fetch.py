@@ -1,16 +1,22 @@
 """An HTTP client inside a host's network. It reads one path per line and prints JSON replies.
 
 One process serves many requests, because starting an interpreter for each would disturb the tests'
-measurements. It imports only the standard library.
+measurements. It imports only the standard library. A path that begins with `https:` is requested
+over TLS, with any certificate.
 """
 
 import http.client
 import json
+import ssl
 import sys
 
 
 def fetch(host: str, port: int, path: str, timeout_s: float) -> dict[str, object]:
     connection = http.client.HTTPConnection(host, port, timeout=timeout_s)
+    if path.startswith("https:"):
+        context, path = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), path.removeprefix("https:")
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        connection = http.client.HTTPSConnection(host, port, timeout=timeout_s, context=context)
     try:
         connection.request("GET", path)
         answer = connection.getresponse()

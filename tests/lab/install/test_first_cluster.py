@@ -10,8 +10,8 @@ from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.figures import ClientRecords, false_figures, reports_since
 from tests.lab.harness.host_names import name_servers, publish_names
 from tests.lab.harness.package import INSTALLED_FROM, PackagedDebian13Site, PackagedSite
+from tests.lab.harness.pgbench import IS_BALANCED, start_pgbench, wait_for_pgbench
 from tests.lab.harness.safeguards import postmaster_pid
-from tests.lab.harness.server import APPLICATION_ROLE
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.timeout(900)]
 
@@ -20,32 +20,6 @@ MOST_LOST_S = 10
 """The limit that setup states when it offers automatic recovery."""
 SESSION_LIFETIME_S = 5
 RECOVERS_WITHIN_S = 45
-IS_BALANCED = """
-select (select sum(abalance) from pgbench_accounts) = (select sum(delta) from pgbench_history)
-"""
-
-
-def start_pgbench(site, names=(), seconds=900):
-    """Run pgbench on the monitor. It ends with its connections, so start it again and again."""
-    hosts = ",".join(names or [server.address for server in site.servers])
-    target = (
-        f"host={hosts} user={APPLICATION_ROLE} dbname=postgres target_session_attrs=read-write"
-        " connect_timeout=2 tcp_user_timeout=2000 keepalives_idle=1 keepalives_interval=1"
-    )
-    site.primary.sql(f"grant create on schema public to {APPLICATION_ROLE}")
-    site.monitor.run(["pgbench", "--initialize", "--quiet", target], timeout_s=120)
-    site.monitor.run([
-        "systemd-run", "-p", "Restart=always", "-p", "StartLimitIntervalSec=0",
-        "pgbench", "--no-vacuum", "--client=4", "--rate=100", f"--time={seconds}", target,
-    ])  # fmt: skip
-
-
-def wait_for_pgbench(site):
-    def count():
-        return int(site.primary.sql("select count(*) from pgbench_history"))
-
-    before = count()
-    site.wait(lambda: count() > before + 300, "pgbench commits")
 
 
 def first_cluster(lab, kind=PackagedSite):
