@@ -72,10 +72,15 @@ def best_takeover(plan: StepPlan) -> StepPlan | None:
         everything = made_fit(everything, node) or everything
     takeovers = [as_it_is, *map(_finished, [*prepared, everything])]
     best = min(filter(None, takeovers), key=_cost, default=None)
-    if best is not None and as_it_is is not None:
+    if best is not None:
         down = {node for node in plan.policy.nodes if down_facts(plan.machine, node)}
-        best = _with_fallback(best[0], down - {plan.primary}), best[1]
+        needed = set[NodeName].intersection(*(_repaired(steps) for steps, _ in filter(None, takeovers)))
+        best = _with_fallback(best[0], down - needed - {plan.primary}), best[1]
     return best and _with_receivers(best)
+
+
+def _repaired(plan: StepPlan) -> set[NodeName]:
+    return {step.node for step in plan.steps if step.node and step.action is Action.REPAIR_SERVER}
 
 
 def _with_fallback(plan: StepPlan, down: set[NodeName]) -> StepPlan:
