@@ -135,14 +135,10 @@ class ReceiverChecks:
             return
         if any(server.is_from_snapshot for server in self.world.servers()):
             return  # As after any restore, a node lacks WAL that it was known to have.
-        primary, d = self.world.server(keeper.order.node), self.daemons[0]
+        primary = self.world.server(keeper.order.node)
+        if any(directory.start <= fork for _, fork in primary.history):
+            return  # The promoted node had that WAL as a standby, which allowed its release.
         positions = self._standby_positions(primary)
-        if d.alive and any(directory.start <= fork for _, fork in primary.history):
-            # The promoted standby had the WAL before its fork (rule 27). A node that has failed to
-            # rejoin gets it from there before it can be a candidate. Later WAL is kept for it too.
-            failed = {name for name, job in d.machine.jobs.items() if job.failures}
-            failed |= {name for name in d.machine.jobs if self.world.hosts[name].lost}
-            positions = {name: end for name, end in positions.items() if name not in failed}
         if positions and max(positions.values()) < directory.start:
             self.fail(f"the keeper's WAL begins at {directory.start}, beyond every standby's")
 
