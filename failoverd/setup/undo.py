@@ -35,7 +35,10 @@ from failoverd.setup.undo_steps import Result, Undone, label, undo_script
 from failoverd.setup.undo_survey import Survey, nodes_to_survey, survey_nodes
 from failoverd.text import listed, they
 
-_STOPS_DAEMON = "A daemon that runs here is stopped and disabled, and its sessions are ended."
+_STOPS_DAEMON = (
+    "A daemon that runs here is stopped and disabled, and its sessions are ended.\n"
+    f"Its replication slot {RETAINING_SLOT} is dropped wherever it exists."
+)
 _GO_BACK = "Fix the error and try again, or go back: systemctl enable --now failoverd"
 
 
@@ -165,13 +168,13 @@ def _release_retained_wal(survey: Survey) -> None:
     slot = f"from pg_replication_slots where slot_name = '{RETAINING_SLOT}'"
     for member in survey.running:
         if any(row["name"] == RETAINING_SLOT for row in member.server.sql["slots"]):
-            step = steps.sql_step(
+            drop_slot = steps.sql_step(
                 member,
                 f"drop the replication slot {RETAINING_SLOT}",
                 f"select count(*) = 0 {slot}",
                 f"select pg_drop_replication_slot(slot_name) {slot};",
             )
-            member.host.machine.run(step.act)
+            member.host.machine.run(drop_slot.act)
 
 
 def _keepers_left(

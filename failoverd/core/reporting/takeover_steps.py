@@ -74,7 +74,9 @@ def best_takeover(plan: StepPlan) -> StepPlan | None:
     best = min(filter(None, takeovers), key=_cost, default=None)
     if best is not None:
         down = {node for node in plan.policy.nodes if down_facts(plan.machine, node)}
-        needed = set[NodeName].intersection(*(_repaired(steps) for steps, _ in filter(None, takeovers)))
+        needed = set[NodeName].intersection(
+            *(_repaired(steps) for steps, _ in filter(None, takeovers))
+        )
         best = _with_fallback(best[0], down - needed - {plan.primary}), best[1]
     return best and _with_receivers(best)
 

@@ -71,5 +71,6 @@ def test_no_command_runs_a_step_except_through_its_plan():
         for line in file.read_text().splitlines()
         if file.name not in mechanism and runs_step.search(line)
     ]
-    # Every plan of `--undo` says that the daemon's sessions are ended.
-    assert [(name, "end_sessions" in line) for name, line in bypasses] == [("undo.py", True)]
+    # Every plan of `--undo` says that the daemon's sessions are ended and its slot is dropped.
+    announced = [(name, re.findall("end_sessions|drop_slot", line)) for name, line in bypasses]
+    assert announced == [("undo.py", ["end_sessions"]), ("undo.py", ["drop_slot"])]
