@@ -54,8 +54,8 @@ say_neighbors() {
 # KeepConfiguration in it. Drop-ins apply in the order of their names, and one in /etc hides others of
 # its name. Netplan's files are unreadable for most users. Source: systemd.network(5).
 say_networkd() {
-	{ read -r index <"$1/sys/class/net/$FD_interface/ifindex"; } 2>/dev/null || return 0
-	network_file=$(sed -n 's/^NETWORK_FILE=//p' "$1/run/systemd/netif/links/$index" 2>/dev/null)
+	[ -d "$1/run/systemd/netif/links" ] && index=$(ip -o link show dev "$FD_interface" 2>/dev/null) || return 0
+	network_file=$(sed -n 's/^NETWORK_FILE=//p' "$1/run/systemd/netif/links/${index%%:*}" 2>/dev/null)
 	[ -n "$network_file" ] || return 0
 	drop_ins=systemd/network/${network_file##*/}.d
 	keeps=no

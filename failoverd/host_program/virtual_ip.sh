@@ -55,6 +55,18 @@ address_arguments() {
 	done
 }
 
+# Succeed if our address has become the subnet's primary one in place of the host's own, as it does
+# when a network manager adds that one again. The host's connections then come from our address, and
+# pg_hba.conf rejects them. Network managers set a broadcast address, and failoverd never does, so
+# two virtual IPs do not keep displacing each other.
+displaces_own_address() {
+	case $HERE in '' | *"$LINE_END"*) return 1 ;; esac
+	case $ADDRESSES in *" inet $HERE "*' brd '*' secondary '*) ;; *) return 1 ;; esac
+	! printf '%s\n' "$ADDRESSES" | grep -F " inet $HERE " | grep -q ' secondary ' &&
+		ip -o -4 addr show dev "$FD_interface" to "$HERE" | grep -q "/${HERE#*/} .*brd .* secondary " &&
+		[ -z "$(dependents_of "$HERE")" ]
+}
+
 promotion_setting() { echo "net/ipv4/conf/$FD_interface/promote_secondaries=$1"; }
 
 # may_restore LINES: succeed if we may add all of these addresses again.
@@ -163,7 +175,7 @@ verb_virtual_ip() {
 		[ "$FD_port" = 0 ] || say_obstacles # only a readiness check names the server's port
 		[ "$FD_ask" != ahead ] || somebody_answers || say unused yes
 		[ -n "$HERE" ] || finish 0 absent ""
-		[ ! -e "$not_announced" ] || say announced no
+		if [ -e "$not_announced" ] || displaces_own_address; then say announced no; fi
 		finish 0 here ""
 	fi
 	SYSTEM_IDENTIFIER=$FD_system_identifier
@@ -178,6 +190,10 @@ verb_virtual_ip() {
 		finish 0 absent ""
 		;;
 	add)
+		if displaces_own_address; then
+			remove_address
+			FD_ask=no # This host has held it until now.
+		fi
 		if ! is_here; then
 			[ "$FD_ask" = no ] || ! somebody_answers || not_done taken "another host on this network is using ${FD_address%/*}"
 			{ true >"$not_announced"; } 2>/dev/null

@@ -12,7 +12,11 @@ from failoverd import host_program
 from failoverd.core.readiness.neighbors import keep_addresses, spare_unit
 
 FUNCTIONS = (Path(host_program.__file__).parent / "neighbors.sh").read_text()
-SURROUNDINGS = "LINE_END='\n' FD_interface=eth0; say() { printf '%s=%s\\n' \"$@\"; }"
+SURROUNDINGS = """
+LINE_END='\n' FD_interface=eth0
+say() { printf '%s=%s\\n' "$@"; }
+ip() { echo '2: eth0@if7: <BROADCAST,MULTICAST,UP,LOWER_UP> mtu 1500'; }
+"""
 UNIT = "postgresql@15-main"
 AUTOMATIC = "$nrconf{restart} = 'a';\n"
 MAIN_FILE = """
@@ -97,8 +101,7 @@ def test_printed_exception_spares_only_the_servers_unit(tmp_path, unit):
 
 
 def manage_interface(root, files):
-    state = {"sys/class/net/eth0/ifindex": "2\n"}
-    write(root, {**state, "run/systemd/netif/links/2": f"NETWORK_FILE={NETWORK}\n", **files})
+    write(root, {"run/systemd/netif/links/2": f"NETWORK_FILE={NETWORK}\n", **files})
 
 
 @pytest.mark.parametrize(

@@ -63,3 +63,25 @@ ANNOUNCE_CASES = {
 def test_announce_detects_whether_arp_was_sent(case):
     output, status, expected = ANNOUNCE_CASES[case]
     assert ran("announce && echo told || echo not told", (output, status)) == expected
+
+
+OURS, OWN = "192.0.2.9/24 scope global", "192.0.2.11/24 brd 192.0.2.255 scope global"
+ORDER_CASES = {
+    "usual order": ((OWN, f"{OURS} secondary"), "", False),
+    "own address added again": ((OURS, f"{OWN} secondary"), "", True),
+    "own address would be removed too": ((OURS, f"{OWN} secondary"), "192.0.2.11/24", False),
+    "another virtual IP": ((OURS, "192.0.2.10/24 scope global secondary"), "", False),
+    "both behind a third": ((OWN, f"{OURS} secondary", f"{OWN} secondary"), "", False),
+    "not here": ((OWN, f"{OWN} secondary"), "", False),
+}
+
+
+@pytest.mark.parametrize("case", ORDER_CASES)
+def test_address_is_reordered_only_if_it_is_ahead_of_the_hosts_own(case):
+    addresses, dependents, expected = ORDER_CASES[case]
+    listing = "\n".join(f"2: eth0    inet {address} eth0" for address in addresses)
+    script = f"""LINE_END='\n'
+        ip() {{ printf '%s\\n' "$OUTPUT"; }}
+        dependents_of() {{ echo {dependents}; }}
+        is_here; displaces_own_address && echo True || echo False"""
+    assert ran(script, (listing, 0)) == str(expected)
