@@ -155,13 +155,24 @@ def start_networkd(host: NetworkAdminServer) -> None:
     host.run(["tee", NETWORK_FILE], input=f"{text}LinkLocalAddressing=no\nIPv6AcceptRA=no\n")
     host.run(["chgrp", "systemd-network", NETWORK_FILE])
     host.run(["chmod", "640", NETWORK_FILE])
+    # networkd cannot take over the lab's address, or write this setting in a container.
+    host.run_in_network(["ip", "addr", "flush", "dev", "eth0"])
+    host.run_in_network(["sysctl", "-w", "net.ipv4.conf.eth0.promote_secondaries=1"])
     host.systemctl("enable", "--now", "systemd-networkd")
     wait_for_networkd(host)
     host.sync()
 
 
 def wait_for_networkd(host: PoweredHost) -> None:
-    host.run(["/lib/systemd/systemd-networkd-wait-online", "--interface=eth0", "--timeout=30"])
+    status = ["networkctl", "--no-pager", "status", "eth0"]
+    journal = ["journalctl", "--no-pager", "-n", "30", "-u", "systemd-networkd"]
+    wait_until(
+        lambda: "routable (configured)" in host.run(status, check=False).stdout,
+        20,
+        f"systemd-networkd has configured {host.name}",
+        evidence=lambda: host.run(status, check=False).stdout + host.run(journal).stdout,
+        interval_s=0.3,
+    )
 
 
 def check_output(site: FailoverdSite) -> str:
