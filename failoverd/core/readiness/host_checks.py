@@ -541,6 +541,21 @@ def _start_or_stop_fix(survey: Survey, node: NodeName) -> Fix:
     )
 
 
+def _is_behind_firewalld(survey: Survey, node: NodeName, look: Look) -> bool:
+    """Return whether firewalld explains a failed probe.
+
+    It rejects with an ICMP error, but Linux sends only one per second, so a probe may also time
+    out. Unlike a hung server, this one then answers over its Unix socket.
+    """
+    if not survey.has_firewalld(node):
+        return False
+    host = survey.found.hosts[node]
+    answers_locally = host.owns_data and not host.local_sql and not host.timed_out
+    return look.outcome is Outcome.HOST_UNREACHABLE or (
+        look.outcome is Outcome.TIMED_OUT and answers_locally
+    )
+
+
 def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
     """Choose a fix for a failed SQL probe, based on the server's response, if any."""
     refused = _NO_ENTRY.search(look.detail)
@@ -561,8 +576,8 @@ def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
             f"run the SQL that this prints in psql on {primary}; also check the sql section and"
             f" pg_hba.conf on {node}",
         )
-    if look.outcome is Outcome.HOST_UNREACHABLE and survey.has_firewalld(node):
-        return open_port(node, survey.policy.nodes[node].port)  # That is how firewalld rejects.
+    if _is_behind_firewalld(survey, node, look):
+        return open_port(node, survey.policy.nodes[node].port)
     if survey.to_do:
         return here(survey.to_do)  # This takes precedence, and may start the server.
     # In the following cases the server is running, so starting it would not help.

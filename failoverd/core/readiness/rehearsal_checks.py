@@ -350,8 +350,8 @@ def _fixes(survey: Survey, node: NodeName, failed: Iterable[LoginTrial]) -> Iter
     yield from dict.fromkeys(_fix(survey, node, trial) for trial in failed)
 
 
-_REJECTED_BY_FIREWALLD = "No route to host"
-"""What libpq reports for firewalld's ICMP error. A server that does not listen refuses instead."""
+_NOT_FILTERED = ("Connection refused", "Network is unreachable", "could not translate host name")
+"""The errors of libpq that firewalld does not cause. It causes "No route to host", or a timeout."""
 
 
 def _fix(survey: Survey, node: NodeName, trial: LoginTrial) -> Fix:
@@ -364,7 +364,9 @@ def _fix(survey: Survey, node: NodeName, trial: LoginTrial) -> Fix:
             rule = rule.replace(',"postgres"', "", 1)
         return add_access_rule(server, rule)
     peer = _server_of(survey, node, trial)
-    if peer and survey.has_firewalld(peer) and _REJECTED_BY_FIREWALLD in trial.error:
+    is_unreachable = trial.outcome is LoginOutcome.UNREACHABLE
+    is_filtered = is_unreachable and not any(words in trial.error for words in _NOT_FILTERED)
+    if peer and is_filtered and survey.has_firewalld(peer):
         return open_port(peer, survey.policy.nodes[peer].port)
     if trial.outcome in (LoginOutcome.UNREACHABLE, LoginOutcome.OTHER_CLUSTER):
         return here(

@@ -74,6 +74,7 @@ def test_silent_responder_gets_the_fix_for_its_cause(replies, neighbors, fix, de
     [
         (Outcome.HOST_UNREACHABLE, True, True),
         (Outcome.HOST_UNREACHABLE, False, False),
+        (Outcome.TIMED_OUT, True, True),
         (Outcome.REFUSED, True, False),
     ],
 )
@@ -83,7 +84,16 @@ def test_server_that_firewalld_hides_has_its_port_opened(outcome, has_firewalld,
 
 
 @pytest.mark.parametrize(
-    ("error", "opens_port"), [("No route to host", True), ("Connection refused", False)]
+    "local_result", [{"local_sql": "timeout expired"}, {"timed_out": frozenset({"local_sql"})}]
+)
+def test_hung_server_is_not_blamed_on_firewalld(local_result):
+    hung = no_server(PG2, Outcome.TIMED_OUT), of_host(PG2, **local_result)
+    assert result("sql", PG2, *hung, beside(PG2, has_firewalld=True)).fix.startswith("ps ")
+
+
+@pytest.mark.parametrize(
+    ("error", "opens_port"),
+    [("No route to host", True), ("timeout expired", True), ("Connection refused", False)],
 )
 def test_login_that_firewalld_rejects_has_the_peers_port_opened(error, opens_port):
     purpose, outcome = LoginPurpose.STREAM_AS_ROLE, LoginOutcome.UNREACHABLE
