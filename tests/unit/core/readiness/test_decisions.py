@@ -108,7 +108,7 @@ def test_status_shows_the_cause_and_the_fix_of_a_hazard():
     assert first == "main: pg1 is the primary. A crash of its host can corrupt pg1."
     assert cause.startswith("pg1: fsync is off")
     assert fix.startswith("  fix: psql -c 'alter system set fsync = on'")
-    assert "warning:durability" in acceptance
+    assert "`failoverd check`" in acceptance and "warning:durability" in acceptance
 
 
 def test_accepted_hazard_is_still_a_warning():
