@@ -65,7 +65,7 @@ def _starts_fail(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     s.world.die(host.server)
 
     def repair() -> None:
-        host.starts_fail = False
+        host.starts_fail = host.lost  # A disk that was lost meanwhile stays lost.
 
     return repair
 
