@@ -72,9 +72,9 @@ class VirtualIp(RedirectTarget):
         names = " and ".join(sorted(holders)) or "no host"
         sentence = f"{self.config.address} is on {names}{pending}{unknown}"
         is_idle = not self.can_be_on(attempt.context.memory.primary)
-        report = attempt.seen(
-            began, frozenset(holders if is_idle else holders - unannounced), sentence
-        )
+        # A second holder answers for the address whether or not it has announced it.
+        counted = holders if is_idle or len(holders) > 1 else holders - unannounced
+        report = attempt.seen(began, frozenset(counted), sentence)
         return replace(report, limited_to=self.limited_to)
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:

@@ -88,6 +88,12 @@ async def test_unannounced_address_does_not_count_as_redirected():
     assert ("add", "no") in hosts[PG2].asked
 
 
+async def test_old_primary_that_returns_with_an_unannounced_address_must_release_it():
+    hosts = {PG1: FakeHost(PG1, has=True, announced="no"), PG2: FakeHost(PG2, has=True)}
+    assert isinstance(await led(VIP, hosts), Redirected)
+    assert (hosts[PG1].has, hosts[PG2].has) == (False, True)
+
+
 VIP_OF_PG1 = replace(VIP, limited_to=frozenset({PG1}))
 
 
