@@ -22,7 +22,11 @@ from failoverd.config.models import Configuration, HealthChecks
 from failoverd.config.policy import to_policy
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.readiness.leftovers import ClusterTraps, leftover_of, refusal_text
-from failoverd.core.readiness.maintained_setting import MaintainedSetting, SettingKind
+from failoverd.core.readiness.maintained_setting import (
+    RECORDS_DIRECTORY,
+    MaintainedSetting,
+    SettingKind,
+)
 from failoverd.core.state.machine import Machine
 from failoverd.daemon.maintained_settings import maintained_settings
 from failoverd.durable_file import create_directory, write_file
@@ -43,9 +47,11 @@ class SettingRecords:
     """The records of all clusters. Except for `inherit`, the methods use the disk, and block."""
 
     def __init__(self, configuration: Configuration) -> None:
-        self._directory = configuration.daemon.state_dir / "maintained"
+        self._directory = configuration.daemon.state_dir / RECORDS_DIRECTORY
         self._lock = threading.Lock()
         self._inherited: dict[str, list[MaintainedSetting]] = {}
+        self._unwritten: dict[tuple[str, str], MaintainedSetting] = {}
+        """The records that could not be written, by cluster and key. `refresh` retries them."""
         self.update(configuration)
 
     def update(self, configuration: Configuration, released: Collection[str] = ()) -> None:
@@ -53,6 +59,7 @@ class SettingRecords:
         with self._lock:
             self._current = _settings_by_cluster(configuration)
             self._settled_at = clock.monotonic() + SETTLE_S
+            self._unwritten.clear()
             for name in released:
                 shutil.rmtree(self._directory / name, ignore_errors=True)
             for name, cluster in configuration.clusters.items():
@@ -106,9 +113,12 @@ class SettingRecords:
     ) -> tuple[MaintainedSetting, ...]:
         """Return the cluster's removed settings, after forgetting those that have left nothing."""
         with self._lock:
+            for setting in [s for (name, _), s in self._unwritten.items() if name == cluster]:
+                self._write(cluster, setting)
             for setting in self._inherited.pop(cluster, ()):
                 if not _is_among(setting, self._read(cluster)):
                     self._write(cluster, setting)
+            self._supersede_keeper(cluster, machine, policy)
             removed = self._removed(cluster)
         # The keeper's disk may hang, which must not block a reload.
         gone = [old for old in removed if old.directory and _is_missing(old.directory)]
@@ -119,6 +129,14 @@ class SettingRecords:
                 )
             _delete(old for old in gone if not _is_among(old, self._current.get(cluster, ())))
         return tuple(old for old in removed if old not in gone)
+
+    def _supersede_keeper(self, cluster: str, machine: Machine, policy: Policy) -> None:
+        """Record that a removed keeper is no longer needed, so that later lag is not a trap."""
+        for old in self._removed(cluster):
+            if old.kind is SettingKind.KEEPER and not old.is_superseded:
+                leftover = leftover_of(old, machine.view, machine.memory, policy)
+                if leftover and not leftover.is_trap:
+                    self._write(cluster, replace(old, is_superseded=True, record=""))
 
     def warn_of_abandoned_clusters(self) -> None:
         """Log what is left of the clusters that were removed while no daemon ran."""
@@ -146,10 +164,14 @@ class SettingRecords:
 
     def _write(self, cluster: str, setting: MaintainedSetting) -> None:
         file = self._directory / cluster / setting.key
+        is_retry = self._unwritten.pop((cluster, setting.key), None) is not None
         try:
             create_directory(file.parent)
             write_file(file, _FORMAT.dump_json(setting, exclude_defaults=True))
         except OSError as error:
+            self._unwritten[cluster, setting.key] = setting
+            if is_retry:
+                return
             log.logger().warning(
                 f"{file} cannot be written ({error.strerror}), so a removal of `{setting.kind}`"
                 " may go unnoticed",

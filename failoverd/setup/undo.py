@@ -21,6 +21,7 @@ from failoverd.config.load import load
 from failoverd.config.models import Configuration, Keeper
 from failoverd.config.policy import keeper_directory
 from failoverd.core.diagnosis.consumer_slots import RETAINING_SLOT
+from failoverd.core.readiness.maintained_setting import RECORDS_DIRECTORY
 from failoverd.setup import balancer_text, keeper_service, steps
 from failoverd.setup.confirmed_plan import ConfirmedPlan
 from failoverd.setup.hosts import SetupError, Shell, logged_in, this_machine
@@ -284,6 +285,9 @@ class _Undo:
         self.entries = sorted([*self._found, *_merge_lines(recorded)], key=self._rank)
         self._primary_gates = [entry for entry in self.entries if self._rank(entry) == 0]
         self._state_dir = (configuration.daemon if configuration else Daemon()).state_dir
+        # Without a configuration, the default directory may belong to another daemon.
+        records = shlex.quote(str(self._state_dir / RECORDS_DIRECTORY))
+        self._forget_settings = f"rm -rf {records}" if configuration else ""
         self._has_lasting_keeper = keeper_service.runs_keeper(record.local, self._state_dir)
 
     def _rank(self, entry: Entry) -> int:
@@ -381,6 +385,8 @@ class _Undo:
                 yield "\n# " + str(stays).replace("\n", "\n# ")
             else:
                 yield f"\n# On {label(entry)}\n(\n{undo_script(entry, self._kept_role)})"
+        if self._forget_settings:
+            yield f"\n# On this machine: forget the maintained settings\n{self._forget_settings}"
 
     @property
     def _kept_role(self) -> str:
@@ -427,6 +433,8 @@ class _Undo:
         # Until then, the record and the configuration tell the next run where the cluster is.
         if are_hosts_done:
             self._record.forget(*(entry for entry in self._record.made if entry.node))
+            if self._forget_settings:  # A later setup's daemon would report them as removed.
+                self._record.local.run(self._forget_settings)
         for entry in self.entries[len(on_hosts) :]:
             if are_hosts_done or entry.path != self._file:
                 results.append(self._undo(plan, entry))

@@ -122,7 +122,7 @@ def _keeper_leftover(
     setting: MaintainedSetting, view: ClusterView, memory: Memory, policy: Policy
 ) -> Leftover:
     """Judge the keeper's WAL. The daemon itself ends the keeper, and removes its name."""
-    if not _has_enough_standbys(view, memory, policy):
+    if not (setting.is_superseded or _has_enough_standbys(view, memory, policy)):
         sentence = (
             "too few standbys are seen to keep up for commits to do without `keeper`, whose WAL a"
             " failover may also need"

@@ -8,6 +8,9 @@ from dataclasses import dataclass, field
 
 from failoverd.core.readiness.fixes import Fix
 
+RECORDS_DIRECTORY = "maintained"
+"""Where the daemon records these settings, relative to `state_dir`."""
+
 
 class SettingKind(enum.StrEnum):
     """The values are stored, and are the keys of the configuration file."""
@@ -34,6 +37,8 @@ class MaintainedSetting:
     """The commands that remove the route."""
     directory: str = ""
     """The keeper's directory."""
+    is_superseded: bool = False
+    """Whether the standbys have been seen to keep up since the keeper was removed."""
     listen: str = ""
     ports: Mapping[str, int] = field(default_factory=dict[str, int])
     """The port of each node's health checks."""

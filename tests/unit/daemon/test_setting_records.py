@@ -10,10 +10,11 @@ import yaml
 
 from failoverd.config.load import load
 from failoverd.core.policy import TargetPolicy
+from failoverd.core.readiness.leftovers import leftover_of
 from failoverd.daemon import setting_records
 from failoverd.daemon.maintained_settings import dropped_settings
 from failoverd.daemon.setting_records import SettingRecords, why_not_dropped
-from tests.support.builders import PAIR, gone, healthy, streaming, watching
+from tests.support.builders import PAIR, PG2, gone, healthy, sender, streaming, watching
 
 NODES = {"pg1": {"host": "192.0.2.11"}, "pg2": {"host": "192.0.2.12"}}
 HAPROXY = {"socket": "/run/admin.sock", "backend": "postgres"}
@@ -152,6 +153,33 @@ def test_keeper_is_remembered_until_its_directory_is_gone(configured, tmp_path):
     assert removed(records) == ["keeper"]
     (tmp_path / "wal/main").rmdir()
     assert removed(records) == []
+
+
+def test_removed_keeper_is_no_trap_again_once_a_standby_has_kept_up(configured, tmp_path):
+    def is_trap(machine):
+        (keeper,) = SettingRecords(configured()).refresh("main", machine, PAIR)
+        return leftover_of(keeper, machine.view, machine.memory, PAIR).is_trap
+
+    keeping_up = seeing(senders=(sender(PG2),))
+    rebooting = seeing(gone(), senders=())
+    (tmp_path / "wal/main").mkdir(parents=True)
+    for _ in range(2):  # A keeper that is restored stores new WAL.
+        SettingRecords(configured(**KEEPER))
+        (tmp_path / "maintained/main/synchronous").unlink()
+        assert [is_trap(m) for m in (rebooting, keeping_up, rebooting)] == [True, False, False]
+
+
+def test_record_is_written_once_the_disk_has_room_again(configured, tmp_path):
+    (tmp_path / "maintained").touch()
+    before, after = configured(synchronous="managed"), configured()
+    records = SettingRecords(before)
+    assert removed(records) == []
+    (tmp_path / "maintained").unlink()
+    assert removed(records) == []
+    assert refusal(before, after, records)
+    (tmp_path / "maintained/main/synchronous").unlink()
+    assert removed(records) == []
+    assert refusal(before, after, records) is None, "a released setting stays released"
 
 
 def test_removed_health_checks_linger_on_the_ports_that_nothing_else_needs(configured):

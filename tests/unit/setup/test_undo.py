@@ -147,6 +147,18 @@ def test_keepers_directory_is_named_and_not_deleted(tmp_path):
     assert directory.exists()
 
 
+@pytest.mark.parametrize("words", [[], ["--print"]])
+def test_later_setup_does_not_inherit_the_records_of_maintained_settings(tmp_path, words):
+    make(tmp_path, config_step(tmp_path))
+    (record := tmp_path / "state/maintained/main/health_checks").parent.mkdir(parents=True)
+    record.touch()
+    result = undo(tmp_path, *words)
+    if words:
+        assert record.exists()
+        Shell("").run(result.output)
+    assert (result.exit_code, list((tmp_path / "state").iterdir())) == (0, [])
+
+
 @pytest.fixture
 def order(tmp_path):
     """Provide a standing order, with a process that follows it, next to another daemon's order."""
