@@ -200,8 +200,9 @@ def judge(
     if not is_held:  # The other problems follow from the hold, and their advice would be wrong.
         problems += _further_problems(machine, now, policy, ongoing, preview, problems)
         if _has_working_primary(machine):
-            problems += _check_problems(failed_checks, problems, _silent_nodes(machine, policy))
-            problems += (*_consumer_problems(machine, policy), *_archive_problems(machine))
+            of_checks = _check_problems(failed_checks, problems, _silent_nodes(machine, policy))
+            problems += _consumer_problems(machine, policy)
+            problems += (*of_checks, *_archive_problems(machine))
     problems = [
         replace(problem, level=Level.PENDING) if _is_planned(problem, machine) else problem
         for problem in problems
@@ -734,6 +735,9 @@ _CHECKS = {
     "breaking_differences": "A standby differs from the primary: see `failoverd diff`.",
 }
 
+_HARMFUL_NOW = frozenset({"archiver", "synchronous_commit", "writable_databases"})
+"""The checks whose warnings need no further event to do harm. They precede the other warnings."""
+
 
 def _silent_nodes(machine: Machine, policy: Policy) -> set[NodeName]:
     """Return the standbys that commits wait for in vain, and of which nothing answers."""
@@ -763,6 +767,7 @@ def _check_problems(
     ]
     names = {check.name for check in news if not check.hazard} - {"disk_space"}
     hazards = [_hazard_problem(check) for check in news if check.hazard]
+    hazards.sort(key=lambda problem: problem.subject not in _HARMFUL_NOW)
     if not (known or full or names or hazards):
         return [running] if failed else []
     return [

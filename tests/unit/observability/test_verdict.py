@@ -9,7 +9,7 @@ import pytest
 
 from failoverd.api.page import ClusterOnPage, page, topology
 from failoverd.core.facts.cluster import ClusterView, GateState, Lsn, Outcome
-from failoverd.core.readiness.decisions import NOT_ARCHIVING
+from failoverd.core.readiness.decisions import CERTIFICATE_EXPIRES, NOT_ARCHIVING
 from failoverd.core.readiness.survey import Check, Verdict, warns
 from failoverd.core.reporting.message import Message
 from failoverd.core.state.effects import Promote, Restart
@@ -210,6 +210,15 @@ def test_old_probes_are_not_well():
         (
             (Check(Verdict.UNKNOWN, "", name="other_role", node=PG2, is_problem=True),),
             "pg1 is the primary. The checks are running.",
+        ),
+        (
+            (
+                replace(warns(CERTIFICATE_EXPIRES, ""), name="certificate", node="pg1"),
+                replace(warns(CERTIFICATE_EXPIRES, ""), name="certificate", node="pg2"),
+                replace(warns(NOT_ARCHIVING, ""), name="archiver", node="pg1"),
+            ),
+            "pg1 is the primary. The primary's WAL is not being archived."
+            " The TLS certificate of pg1 expires soon.",
         ),
         ((Check(Verdict.FAIL, "", name="lag"),), "pg1 is the primary. The check lag fails."),
     ],

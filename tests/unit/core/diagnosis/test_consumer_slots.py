@@ -8,9 +8,12 @@ import pytest
 
 from failoverd.core.facts.cluster import GateState, Sender, Slot
 from failoverd.core.policy import Mode
+from failoverd.core.readiness.decisions import CERTIFICATE_EXPIRES
+from failoverd.core.readiness.survey import warns
 from failoverd.core.state.effects import PreparePrimary, Redirect, Thaw
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.results import PrimaryPrepared, Thawed
+from failoverd.observability.status_document import readiness_document, status_document
 from tests.support.builders import PAIR, PG2, WORDS, cut_off, dead, healthy, streaming
 from tests.support.failover_stages import NOTHING
 from tests.support.reported import reported
@@ -48,6 +51,16 @@ def test_consumer_is_awaited_until_it_streams_even_across_a_restart(slot):
     assert problems_with(cluster, AWAY) == AWAITED
     problems_with(cluster, IN_USE, state="streaming")
     assert problems_with(cluster, AWAY) == []
+
+
+def test_consumer_that_has_not_resumed_precedes_a_latent_fault():
+    cluster = failed_over(AWAY)
+    problems_with(cluster, AWAY)
+    warning = replace(warns(CERTIFICATE_EXPIRES, ""), name="certificate", node=PG2)
+    readiness = readiness_document((warning,), (), 0.0)
+    status = status_document("main", cluster.machine, cluster.now, PAIR, readiness=readiness)
+    subjects = [problem["subject"] for problem in status["verdict"]["problems"]]
+    assert subjects.index("vault") < subjects.index("certificate")
 
 
 def test_dropping_the_slot_ends_the_wait():
