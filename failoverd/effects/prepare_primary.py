@@ -85,7 +85,9 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
         attempt, [name for files in stopped.values() for name in files]
     )
     if missing:
-        inherited = " ".join(sorted(slot.name for slot in of_consumers))
+        # Those that the promotion has created count too, so that the retaining slot is dropped.
+        consumers = {slot.name for slot in consumer_slots(physical, context.memory, context.nodes)}
+        inherited = " ".join(sorted(consumers & {*names, *missing}))
         created = await attempt.act_now(
             "slots", context.limits.freeze_s, slots=" ".join(missing), inherited=inherited
         )

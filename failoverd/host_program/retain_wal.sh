@@ -9,6 +9,8 @@ DROP_RETAINING="select pg_drop_replication_slot(slot_name) $RETAINS"
 
 # Create RETAINING_SLOT and advance it to FD_start, or drop it if FD_start is empty. On a standby it
 # begins at the last restartpoint. On a primary it begins with the oldest of the slots in FD_slots.
+# A copy also gets its source's xmin, which nothing would advance, and which a standby's feedback would
+# pass on to the primary's VACUUM. Source: copy_replication_slot in src/backend/replication/slotfuncs.c.
 verb_retain_wal() {
 	may_act
 	if [ -z "$FD_start" ]; then
@@ -25,6 +27,7 @@ verb_retain_wal() {
 		select pg_copy_physical_replication_slot(slot_name, '$RETAINING_SLOT')
 		  from (select slot_name from pg_replication_slots
 		         where slot_name = any(string_to_array('$FD_slots', ' ')) and slot_type = 'physical'
+		           and xmin is null and catalog_xmin is null
 		           and wal_status <> 'lost' and not pg_is_in_recovery() and not exists (select $RETAINS)
 		         order by restart_lsn limit 1) as oldest;
 		select pg_create_physical_replication_slot('$RETAINING_SLOT', true) where not exists (select $RETAINS);

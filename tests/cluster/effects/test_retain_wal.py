@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.facts.cluster import Instant, NodeName, Slot
-from failoverd.core.state.effects import RetainWal
-from failoverd.core.state.results import EffectFailed, SlotsMaintained
+from failoverd.core.state.effects import PreparePrimary, RetainWal
+from failoverd.core.state.results import EffectFailed, PrimaryPrepared, SlotsMaintained
 from failoverd.demo import postgres
 from failoverd.effects.context import Attempt
 from failoverd.effects.perform import perform
@@ -116,3 +116,32 @@ async def test_wal_that_a_standby_does_not_retain_is_named(pair):
     postgres.kill(standby)
     assert "pg2 could not be verified to retain" in await lacking(context)
     assert "pg2 could not be verified to retain" in await lacking(context_of(pair), archives=True)
+
+
+async def test_slot_does_not_take_over_a_consumers_hold_on_vacuum(pair):
+    primary, standby = pair
+    postgres.sql(primary, CREATE)
+    configure(standby, "hot_standby_feedback", "on")
+    configure(standby, "primary_slot_name", "vault")
+    holding = f"{SLOTS[:-1]} where xmin is not null;"
+    servers.wait_until(lambda: postgres.sql(primary, holding) == "vault", "it sends feedback")
+    result = await perform(RetainWal(PG1, EPOCH, ("vault",)), context_of(pair, "vault"))
+    assert isinstance(result, SlotsMaintained)
+    assert postgres.sql(primary, SLOTS) == "failoverd_consumers vault"
+    assert postgres.sql(primary, holding) == "vault"
+
+
+async def test_slot_makes_room_for_those_of_a_new_primary(pair):
+    primary, standby = pair
+    context = context_of(pair, "vault")
+    postgres.sql(primary, CREATE)
+    assert isinstance(await perform(RETAIN, context), SlotsMaintained)
+    await reserve_wal_for_consumers(Attempt(context, PG2, "", EPOCH), PG1)
+    postgres.sql(standby, "select pg_promote();")
+    places = int(postgres.sql(standby, "show max_replication_slots;"))
+    names = ["vault", *(f"other{number}" for number in range(1, places))]
+    slots = tuple(Slot(name, True, "", None) for name in names)
+    memory = replace(context.memory, custom_slots={NodeName(name): name for name in names[1:]})
+    result = await perform(PreparePrimary(PG2, EPOCH, slots), replace(context, memory=memory))
+    assert isinstance(result, PrimaryPrepared), result
+    assert postgres.sql(standby, SLOTS).split() == sorted(names)
