@@ -76,7 +76,8 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
     physical = {s for s in effect.slots if not s.logical and SLOT_NAME.fullmatch(s.name)}
     absent = {s for s in physical if s.name not in (*names, existing.row["own"])}
     # Nodes that will rejoin also need a slot, to retain the WAL written since the promotion.
-    returning = {slot_name(n) for n in stopped if context.nodes[n].replication} - names
+    fenced = {*stopped, *_fenced_nodes(attempt)}
+    returning = {slot_name(n) for n in fenced if context.nodes[n].replication} - names
     of_consumers = consumer_slots(absent, context.memory, context.nodes)
     missing = sorted({s.name for s in absent if s.active or s in of_consumers} | returning)
     unused = sorted(s.name for s in absent if s.name not in missing)
@@ -114,6 +115,14 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
         attempt.evidence(f"{effect.node}: {'; '.join(note for note in notes if note)}"),
         "" if gap is None else gap.detail,
     )
+
+
+def _fenced_nodes(attempt: Attempt) -> set[NodeName]:
+    """Return the nodes that answered this failover's fence. A host may have shut down since."""
+    context = attempt.context
+    read = {node for node, wal in context.wal.items() if wal.epoch == attempt.epoch}
+    others = context.nodes.keys() - {attempt.name, *context.memory.forked}
+    return {node for node in read & others if not context.view.report(node).is_standby}
 
 
 async def _stopped_nodes(attempt: Attempt) -> dict[NodeName, tuple[str, ...]]:

@@ -6,11 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import Instant, NodeName, Slot
+from failoverd.config.models import Replication
+from failoverd.core.facts.cluster import Instant, Lsn, NodeName, Slot, Timeline, WalEnd
 from failoverd.core.state.effects import PreparePrimary, RetainWal
 from failoverd.core.state.results import EffectFailed, PrimaryPrepared, SlotsMaintained
 from failoverd.demo import postgres
-from failoverd.effects.context import Attempt
+from failoverd.effects.context import Attempt, WalOnDisk
 from failoverd.effects.perform import perform
 from failoverd.effects.prepare_primary import reserve_wal_for_consumers
 from failoverd.effects.retain_wal import secure_consumers
@@ -145,3 +146,19 @@ async def test_slot_makes_room_for_those_of_a_new_primary(pair):
     result = await perform(PreparePrimary(PG2, EPOCH, slots), replace(context, memory=memory))
     assert isinstance(result, PrimaryPrepared), result
     assert postgres.sql(standby, SLOTS).split() == sorted(names)
+
+
+async def test_old_primary_gets_a_slot_although_its_host_has_gone_since_the_fence(pair):
+    primary, standby = pair
+    context = context_of(pair)
+    postgres.stop(primary)
+    context.wal[PG1] = WalOnDisk(EPOCH, WalEnd(Timeline(1), Lsn(0), Lsn(0)), 2**24, 8192)
+    postgres.sql(standby, "select pg_promote();")
+    old = replace(context.nodes[PG1], replication=Replication(user="postgres"))
+    context = replace(context, nodes={**context.nodes, PG1: old})
+    primary.data_dir.rename(primary.directory / "gone")
+    try:
+        assert isinstance(await perform(PreparePrimary(PG2, EPOCH, ()), context), PrimaryPrepared)
+    finally:
+        (primary.directory / "gone").rename(primary.data_dir)
+    assert postgres.sql(standby, SLOTS) == "pg1"
