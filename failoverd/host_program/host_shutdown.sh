@@ -6,11 +6,11 @@
 
 # How long to wait, in centiseconds. Time in which PostgreSQL does what its own shutdown would have
 # to do is not counted. The daemon needs the host for a moment after the server has stopped. It
-# disarms the dead-man switch when it is done, which ends the wait.
+# disarms the dead-man switch after the redirects, and then only lists the unarchived WAL.
 #
 # Every host waits, even if no switchover can follow. If all shut down together, a primary would
 # otherwise outlive its standbys, and acknowledge commits that they never get.
-GUARD_WAIT=350 LONGEST_WAIT=430
+GUARD_WAIT=350 LONGEST_WAIT=430 WAIT_AFTER_DISARMING=100
 
 # The daemon reads the session's name in its next poll, which the loss of its own session triggers.
 ANNOUNCE="set application_name = 'failoverd_shutdown';
@@ -26,7 +26,7 @@ FIND_CHECKPOINTER="select pid, pg_is_in_recovery() from pg_stat_activity where b
 
 announce_shutdown() {
 	read_now
-	WAITED=0 COUNTED=$NOW
+	WAITED=0 COUNTED=$NOW needed_at=$NOW
 	find_running_server || return 0
 	read_gate
 	if read_armed; then was_armed=yes; else was_armed=no; fi
@@ -55,8 +55,9 @@ find_running_server() {
 }
 
 must_delay_shutdown() {
-	[ "$was_armed" = no ] || [ -e "$DATA/postmaster.pid" ] || read_armed || return 1
 	read_now
+	if [ "$was_armed" = no ] || [ -e "$DATA/postmaster.pid" ] || read_armed; then needed_at=$NOW; fi
+	[ "$((NOW - needed_at))" -lt "$WAIT_AFTER_DISARMING" ] || return 1
 	{ [ "$is_standby" = no ] && is_finishing_work; } || WAITED=$((WAITED + NOW - COUNTED))
 	COUNTED=$NOW
 	if [ -e "$DATA/standby.signal" ]; then

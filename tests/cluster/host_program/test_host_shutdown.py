@@ -89,7 +89,7 @@ async def test_disarming_ends_the_wait_only_once_the_server_has_stopped(
         with gated.gate.spawn("--shutdown") as announcement:
             wait_until(lambda: postgres.sql(primary, ANNOUNCED), "the shutdown is announced")
             assert (await gated.host.act("dead_man_disarm")).done
-            await asyncio.sleep(0.3)
+            await asyncio.sleep(1.5)
             assert announcement.poll() is None
             postgres.stop(primary)
             assert announcement.wait(10) == 0

@@ -14,6 +14,7 @@ from tests.sim.model.world import World
 
 GUARD_WAIT_S = 3.5
 LONGEST_WAIT_S = 4.3
+WAIT_AFTER_DISARMING_S = 1.0
 POLL_S = 0.05
 
 
@@ -43,12 +44,13 @@ class Shutdown:
         if not server.lets_in(world.now):
             return
         self.session_life, began = server.life, world.now
-        was_armed = host.lease is not None
+        was_armed, needed_at = host.lease is not None, world.now
         world.happened("announced", host)
         while self.session_life is not None:
             limit_s = LONGEST_WAIT_S if server.standby_signal else GUARD_WAIT_S
-            is_released = was_armed and host.lease is None and not server.postmaster
-            if is_released or world.now - began >= limit_s:
+            if not was_armed or server.postmaster or host.lease is not None:
+                needed_at = world.now
+            if world.now - began >= limit_s or world.now - needed_at >= WAIT_AFTER_DISARMING_S:
                 self.session_life = None
             yield POLL_S
 
