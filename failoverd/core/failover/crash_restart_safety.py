@@ -201,11 +201,14 @@ def _why_not_restart_promoted(machine: Machine, node: NodeName, policy: Policy) 
     return f"{listed(sorted(rivals))} may have been promoted" if rivals else ""
 
 
-def unseen_nodes(machine: Machine, policy: Policy) -> list[NodeName]:
-    """Return the other nodes that could be primaries: neither fenced nor seen to be standbys."""
+def unseen_nodes(machine: Machine, policy: Policy, *, is_final: bool = False) -> list[NodeName]:
+    """Return the other nodes that could be primaries: neither fenced nor seen to be standbys.
+
+    With `is_final`, no action will check the hosts again, so only this round's probes count.
+    """
 
     def is_standby(report: NodeReport) -> bool:
-        facts = _recent_facts(report)
+        facts = report.current_host_facts if is_final else _recent_facts(report)
         return report.is_standby or (facts is not None and facts.guard is not Guard.NONE)
 
     return [

@@ -141,4 +141,4 @@ def _may_be_open(machine: Machine, node: NodeName, policy: Policy, *, is_open: b
     if machine.paused_by is None or node != machine.memory.primary or is_replaced:
         return False
     # Opening the gate of a stopped primary starts it, and any node may be promoted during a pause.
-    return is_open or node in machine.writers or not unseen_nodes(machine, policy)
+    return is_open or node in machine.writers or not unseen_nodes(machine, policy, is_final=True)
