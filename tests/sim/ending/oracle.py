@@ -226,6 +226,12 @@ class Oracle:
             return False  # The host was lost with its answer, so nobody can tell that it is armed.
         if lease.mode == "bare" and self._lives_at_arming.get(lease.name) != self._lives():
             return False  # It does not survive a reboot, which a new daemon cannot rule out.
+        if lease.mode == "bare" and any(
+            d.life.effects.misses_watcher for d in self.daemons if d.life
+        ):
+            return (
+                False  # Nothing restarts such a watcher, and nobody can tell that it was running.
+            )
         witnesses = [self.world.hosts[name] for name in lease.witnesses]
         directories = self._directories_at_arming.get(lease.name, {})
         if any(
@@ -244,10 +250,19 @@ class Oracle:
             yield "a lost receiver may have had the only copy of a synchronous commit"
         if sync is not None and self.commits_at_stake() - self._surviving_wal(primary):
             yield "no survivor has every synchronous commit"
+        if sync is not None and self._is_excluded_receiver_ahead(sync.names, primary):
+            yield "a receiver with priority: never has WAL that no candidate has"
         if self.world.keeper is not None and not self.world.keeper.name:
             yield "the keeper has lost WAL, and nothing shows which commits were in it"
         if self.policy.max_data_loss_bytes < SMALL_LIMIT_BYTES:
             yield "the loss may exceed max_data_loss"
+
+    def _is_excluded_receiver_ahead(self, receivers: tuple[NodeName, ...], primary: Host) -> bool:
+        """Nobody can tell whether the additional WAL holds an acknowledged commit (rule 5a)."""
+        ends = {h.name: len(h.server.wal) for h in self.survivors() if h is not primary}
+        excluded = {name for name in ends if self.policy.nodes[name].never}
+        best = max((end for name, end in ends.items() if name not in excluded), default=0)
+        return any(ends[name] > best for name in excluded.intersection(receivers))
 
     def _former_receivers(self, d: Daemon) -> Iterator[NodeName]:
         """Yield the receivers of a setting whose replacement no probe has confirmed (rule 5d)."""

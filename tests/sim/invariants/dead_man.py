@@ -110,6 +110,8 @@ class DeadManChecks:
             machine = d.machine
             if machine.incident is not None or machine.memory.primary != host.name:
                 continue
+            if world.store is None and len(self.daemons) > 1 and machine.epoch < watcher.epoch:
+                continue  # Without etcd, the other daemon's switch refuses these renewals.
             over_ssh = world.both_ways(d.name, host.name) and not host.refuses_ssh
             over_ssh = over_ssh and not host.answers_lost
             if over_ssh or connect_outcome(world, d.name, host.name) is Outcome.OK:

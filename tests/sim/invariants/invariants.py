@@ -373,6 +373,7 @@ class Invariants:
         if self.metrics is not None:
             self._metric(d, due)
         known = self.of(d)
+        self._note_healthy_primary(known, due)
         known.stood.update((after.epoch, node) for node in after.frozen)
         if isinstance(due.event, OperatorAcknowledges):
             known.confirmed_at, known.automatic = None, 0
@@ -399,6 +400,13 @@ class Invariants:
         if len(after.promotion_requested) > 1:
             asked = sorted(after.promotion_requested)
             self.fail(f"{d.name}: {asked} were asked to promote in one incident")
+
+    @staticmethod
+    def _note_healthy_primary(known: DaemonHistory, due: StepDone) -> None:
+        """Count a probe of a primary that may have been well only between two samples."""
+        if isinstance(due.event, Observed) and due.after.memory.seen_healthy:
+            report = due.after.primary_report
+            known.saw_well.update([report.name] if report.writable and report.host.look.ok else [])
 
     def _may_act(self, d: Daemon, ask: EffectsToStart) -> None:
         """Check that effects are journaled first, and that none runs while paused or observing."""

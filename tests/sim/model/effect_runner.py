@@ -64,6 +64,11 @@ class Effects:
         if d.policy.dead_man is not None:
             self.loop.create_task(self._renewal.run())
 
+    @property
+    def misses_watcher(self) -> bool:
+        """Whether the primary's last answer to a renewal had no sign of its watcher."""
+        return self._renewal.renewals.unwatched_since is not None
+
     def _replacements(self) -> Replacements:
         """Return the names through which effects reach the outside, apart from their context."""
         d = self._d

@@ -76,6 +76,8 @@ def _rebuilt(world: World, host: Host, primary: Server) -> None:
     server.by_hand = server.powered_off = False
     server.directory += 1
     host.kept_down = False
+    if host.rejoin is not None:  # The operator ends whatever was writing to the old directory.
+        host.rejoin.process.alive, host.rejoin = False, None
     if host.lost:  # Only its disk was lost, and has been replaced.
         host.lost = host.wal_unreadable = host.starts_fail = False
     world.start(host.name, by="its operator")
