@@ -497,4 +497,5 @@ async def checkpoint(effect: Checkpoint, context: EffectContext) -> Checkpointed
     sentence = f"{effect.node} completed a checkpoint{note}{drained and f'; {drained}'}"
     lacking = await secure_consumers(attempt, effect.successors, until, archives=bool(unarchived))
     sentence = "; ".join([sentence, *lacking.values()])
-    return Checkpointed(attempt.evidence(sentence), parse_inventory(done.fields), lacking)
+    inventory = parse_inventory(done.fields)
+    return Checkpointed(attempt.evidence(sentence), inventory, tuple(lacking.items()))

@@ -488,7 +488,7 @@ class HostFacts:
     """Whether a rewind or a copy has begun to replace the data, and has not finished."""
     has_archive: bool = stored(False, added=True)
     """Whether the server is a standby or was shut down, and is seen to have a restore_command."""
-    outdated: frozenset[Derived] = stored(frozenset(), added=True)
+    outdated: frozenset[Derived] = stored(frozenset[Derived](), added=True)
     """What failoverd has derived there and must refresh. Only a routine probe looks for it."""
 
     @property

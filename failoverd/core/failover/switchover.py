@@ -266,7 +266,7 @@ def after_preparation(
     diagnosis = diagnose(machine.view, machine.memory, policy)
     match event:
         case Replied(effect=Checkpoint(), result=Checkpointed(lacking_wal=lacking)):
-            if why := _why_consumers_forbid(state, lacking, machine, policy):
+            if why := _why_consumers_forbid(state, dict(lacking), machine, policy):
                 return _abort(state, why)
             state = replace(state, preparation=states.Preparation.PAUSE)
         case Replied(effect=Checkpoint()) if state.incident.is_host_shutdown:

@@ -56,7 +56,7 @@ class Checkpointed(Answer):
 
     It is None if the primary's host did not report them.
     """
-    lacking_wal: Mapping[NodeName, str] = stored(factory=dict[NodeName, str], added=True)
+    lacking_wal: tuple[tuple[NodeName, str], ...] = stored((), added=True)
     """For each successor that would leave a consumer of WAL with a gap, a clause that says so."""
 
 

@@ -100,7 +100,7 @@ def after_checkpoint(lacking, **options):
     (checkpoint,) = daemon.asked(Checkpoint)
     assert checkpoint.successors == ((options["to"],) if "to" in options else (PG2, PG3))
     clauses = {node: f"{node} does not retain it" for node in lacking}
-    return daemon.answered(Checkpoint, Checkpointed(WORDS, lacking_wal=clauses))
+    return daemon.answered(Checkpoint, Checkpointed(WORDS, lacking_wal=tuple(clauses.items())))
 
 
 @pytest.mark.parametrize(
