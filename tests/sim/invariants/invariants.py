@@ -404,7 +404,8 @@ class Invariants:
     @staticmethod
     def _note_healthy_primary(known: DaemonHistory, due: StepDone) -> None:
         """Count a probe of a primary that may have been well only between two samples."""
-        if isinstance(due.event, Observed) and due.after.memory.seen_healthy:
+        memory = due.after.memory
+        if isinstance(due.event, Observed) and memory.primary and memory.seen_healthy:
             report = due.after.primary_report
             known.saw_well.update([report.name] if report.writable and report.host.look.ok else [])
 
