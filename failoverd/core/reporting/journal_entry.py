@@ -789,6 +789,16 @@ def _election_of_step(before: Machine, after: Machine, policy: Policy) -> Electi
 
     The choice is not stored in the state, so it is computed again. Return None if none was made.
     """
+    was, now = before.state, after.state
+    if (
+        isinstance(was, states.Salvaging)
+        and isinstance(now, states.Promoting)
+        and now.candidate != was.candidate
+    ):
+        # The copy has changed the ranking, and the report must name the node that is promoted.
+        frozen, why = after.frozen.get(now.candidate), f"ranks below {now.candidate} after the copy"
+        others = dict.fromkeys(sorted(after.frozen.keys() - {now.candidate}), why)
+        return Election(now.candidate, frozen.position if frozen else None, now.loss, others)
     if not isinstance(before.state, states.Electing) or after.memory.primary is None:
         return None
     if not isinstance(after.state, (states.Salvaging, states.Reverting)):
