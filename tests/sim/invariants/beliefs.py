@@ -244,6 +244,9 @@ class Beliefs:
             self.missed_failover |= self.world.server(memory.primary).promoted_by == "operator"
         is_forked = memory.forked and not self.world.may_have_forked
         is_reported = memory.restore or is_forked or rewound_bytes(before.memory, memory)
+        # So does a fenced host that has booted as a primary, which only another daemon has seen.
+        is_fence_false = any(s.powered_off and s.processes for s in self.world.servers())
+        self.missed_failover |= is_fence_false and d.machine.memory.primary is None
         is_changed = self.world.restored_in_life or self.world.hands or self.missed_failover
         if is_reported and not is_changed:
             self.fail(f"{d.name} reports a restore that did not happen")
