@@ -7,12 +7,13 @@ import functools
 import os
 import sys
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 import click
 
+from failoverd import changes
 from failoverd.cli.client import Remote, TimedOut, Unreachable, ask, config_path, socket_path
 from failoverd.observability.documents import OfferedCommand, Status
 from failoverd.observability.step_lines import to_do_lines
@@ -23,7 +24,10 @@ if TYPE_CHECKING:
 
 EXIT_REFUSED, EXIT_USAGE, EXIT_UNREACHABLE, EXIT_TIMED_OUT, EXIT_CONFIG = 1, 2, 3, 4, 78
 HTTP_FAILED = 500
+HTTP_REFUSED = range(400, 500)
 NO_ACTS = (404, 405)
+QUERIES = ("check", "diff", "rehearsal", "restart-plan")
+"""The POST routes that change nothing."""
 POLL_S = 0.2
 
 
@@ -47,12 +51,17 @@ class Context:
         self, method: str, where: str, body: dict[str, Any] | None = None, timeout_s: float = 10.0
     ) -> tuple[int, Any]:
         """Send a request to the daemon. Exit with status 3 or 4 if it does not respond."""
+        is_command = method == "POST" and where.rpartition("/")[2] not in QUERIES
+        if is_command:
+            changes.begin_change()
         try:
             status, answer = ask(self.daemon, method, where, body, timeout_s)
         except Unreachable as error:
             fail(self.why_unreachable(error), EXIT_UNREACHABLE)
         except TimedOut as error:
             fail(str(error), EXIT_TIMED_OUT)
+        if is_command and status in HTTP_REFUSED:
+            changes.retract_change()
         if method == "POST" and isinstance(self.daemon, Remote) and status in NO_ACTS:
             reason = "the daemon does not accept remote commands, or does not know this command"
             fail(
@@ -137,16 +146,37 @@ class Context:
             fail(f"refused: the primary is not known yet. {status['sentence']}")
         return status, status["primary"]
 
-    def act(self, verb: str, body: dict[str, Any], accepted: str = "") -> None:
+    def act(
+        self,
+        verb: str,
+        body: dict[str, Any],
+        accepted: str = "",
+        *,
+        why_needless: Callable[[Status], str] = lambda _: "",
+    ) -> bool:
         """Send a command to the daemon, and print the message `accepted` if it is accepted.
 
-        Exit if the daemon refuses it.
+        Exit if the daemon refuses it, unless `why_needless` finds that the cluster is already in
+        the wanted state. In that case, print its reason and return False.
         """
-        _, answer = self.ask("POST", f"/api/v1/clusters/{self.cluster}/{verb}", body)
+        http_status, answer = self.ask("POST", f"/api/v1/clusters/{self.cluster}/{verb}", body)
         if not answer["ok"]:
-            exit_refused(self.poll(), verb, body, answer["message"])
-        if accepted:
+            status = self.poll()
+            is_known = http_status == 409 and not isinstance(status, str) and is_leader(status)
+            reason = why_needless(cast("Status", status)) if is_known else ""
+            offer = offer_of(status, verb, body)
+            if not reason or (offer and offer["needless_because"]):
+                exit_refused(status, verb, body, answer["message"])
+            say_unchanged(reason)
+        elif accepted:
             click.echo(accepted)
+        return bool(answer["ok"])
+
+    def begin_dry_run(self) -> bool:
+        """With --json, go on as with --yes, but only up to the first change. Else return False."""
+        if is_reported := changes.begin_dry_run():
+            self.yes = True
+        return is_reported
 
     def announce(self, what: str) -> str:
         """Ask whether to do `what`, and return the text to print once the daemon has accepted it.
@@ -198,8 +228,8 @@ class Context:
             )
             progress = [status["sentence"], *details, *drill_notes(status)]
             to_do = "\n".join(to_do_lines(status)) if status["blocked"] else ""
-            if changes := [sentence for sentence in progress if sentence not in printed]:
-                click.echo("\n".join(changes))  # Each may end with a command.
+            if news := [sentence for sentence in progress if sentence not in printed]:
+                click.echo("\n".join(news))  # Each may end with a command.
             if to_do and to_do not in printed:
                 click.echo(to_do)
             printed = [*progress, to_do]
@@ -246,6 +276,16 @@ def drill_notes(status: Status) -> list[str]:
 def fail(text: str, status: int = EXIT_REFUSED) -> NoReturn:
     click.echo(text, err=True)
     sys.exit(status)
+
+
+def say_unchanged(reason: str) -> None:
+    click.echo(f"Nothing was changed: {reason}.")
+
+
+def is_leader(status: Status) -> bool:
+    """Return whether the daemon takes commands. The status of any other may be out of date."""
+    leadership = status.get("leadership")
+    return leadership is None or leadership["leads"]
 
 
 def offer_of(status: Status | str, verb: str, body: dict[str, Any]) -> OfferedCommand | None:
@@ -297,8 +337,8 @@ def duration_s(text: str, option: str = "--for") -> float:
 GLOBAL = ("-c", "--config", "--socket", "--cluster", "--url", "--token-file", "--ca-file")
 
 
-def with_global_options(arguments: list[str]) -> list[str]:
-    """Move the global options to the front, so that they also work after the command."""
+def split_global_options(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Separate the global options from the rest, so that they also work after the command."""
     front: list[str] = []
     rest: list[str] = []
     words = iter(arguments)
@@ -309,7 +349,7 @@ def with_global_options(arguments: list[str]) -> list[str]:
             front.append(word)
         else:
             rest.append(word)
-    return front + rest
+    return front, rest
 
 
 lose_slots_option = click.option(

@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import sys
+from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 import click
 
 from failoverd import __version__
 from failoverd.cli.accept import accept
+from failoverd.cli.change_report import asks_for_report, change_report, report_option
 from failoverd.cli.check import check
 from failoverd.cli.client import remote
-from failoverd.cli.context import EXIT_USAGE, Context, duration_s, fail, with_global_options
+from failoverd.cli.context import EXIT_USAGE, Context, duration_s, fail, split_global_options
 from failoverd.cli.diff import diff
 from failoverd.cli.following import SERVES, follows, result, yes_option
 from failoverd.cli.incidents import COMMANDS as OF_INCIDENTS
-from failoverd.cli.maintenance import maintenance, verify_pause
+from failoverd.cli.maintenance import maintenance, not_paused, verify_pause
 from failoverd.cli.nodes import add, remove
 from failoverd.cli.operator_commands import COMMANDS
 from failoverd.cli.rebuild import rebuild
@@ -25,6 +29,7 @@ from failoverd.cli.set import set_settings
 from failoverd.cli.setup import setup, start_gate
 from failoverd.cli.verification import VERIFY_S, pending, verify
 from failoverd.cli.waiting_commits import reload_warning, report_hang_without_daemon
+from failoverd.observability.documents import Status
 from failoverd.observability.headline import clock_time, pause_warning
 
 SECTIONS = {
@@ -62,8 +67,12 @@ ELSEWHERE = {
 
 
 class CommandGroup(click.Group):
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        return super().parse_args(ctx, with_global_options(args))
+    def main(self, args: Sequence[str] | None = None, *more: Any, **options: Any) -> Any:
+        global_options, rest = split_global_options(sys.argv[1:] if args is None else args)
+        command = self.commands.get(next((word for word in rest if word[:1] != "-"), ""))
+        is_reported = command is not None and asks_for_report(command, rest)
+        with change_report() if is_reported else contextlib.nullcontext():
+            return super().main([*global_options, *rest], *more, **options)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         return super().get_command(ctx, FORMER_NAMES.get(cmd_name, cmd_name))
@@ -172,7 +181,11 @@ def keeper() -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def status(obj: Context, *, watch: bool, as_json: bool) -> None:
-    """Show the cluster's health, its primary, and what would happen if the primary failed."""
+    """Show the cluster's health, its primary, and what would happen if the primary failed.
+
+    The exit status is 0 whenever the daemon answers, even if the cluster is unhealthy. To test the
+    cluster's health in a script, use `failoverd check`.
+    """
     if watch:
         from failoverd.cli.status import watch as watch_on
 
@@ -201,10 +214,21 @@ def list_nodes(obj: Context) -> None:
 @cli.command()
 @click.option("--for", "duration", help="Resume automatically after this time, such as 30min.")
 @follows(VERIFY_S)
+@report_option
 @click.pass_obj
 def pause(obj: Context, duration: str | None) -> None:
-    """Suspend failovers until `resume` or for a set time. A running failover finishes first."""
-    obj.act("pause", {} if duration is None else {"for_s": duration_s(duration)})
+    """Suspend failovers until `resume` or for a set time. A running failover finishes first.
+
+    With --for, the time counts from now, even if failovers are already paused.
+    """
+
+    def already_paused(status: Status) -> str:
+        is_paused = status["state"] == "paused" and status["paused_until"] is None
+        is_same = is_paused and duration is None and not status.get("hold")
+        return f"failoverd is already paused by {status['paused_by']}" if is_same else ""
+
+    body = {} if duration is None else {"for_s": duration_s(duration)}
+    obj.act("pause", body, why_needless=already_paused)
     now = verify_pause(obj)
     if now["state"] != "paused":
         click.echo("The pause has already ended.")
@@ -219,11 +243,13 @@ def pause(obj: Context, duration: str | None) -> None:
 @cli.command()
 @follows(VERIFY_S)
 @yes_option
+@report_option
 @click.pass_obj
 def resume(obj: Context) -> None:
     """End a pause. In a terminal, ask first if that may start a failover or stop commits."""
     obj.confirm_resuming(obj.status())
-    obj.act("resume", {})
+    if not obj.act("resume", {}, why_needless=not_paused):
+        return
     after = verify(obj, pending("resume"))
     if after["paused_by"]:
         fail(f"{after['paused_by']} has paused failoverd again.")

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import sys
 
 import click
 
 from failoverd.cli.application_effect import write_pause_text
+from failoverd.cli.change_report import report_option
 from failoverd.cli.context import (
     EXIT_USAGE,
     Context,
@@ -14,6 +16,7 @@ from failoverd.cli.context import (
     fail,
     force_option,
     require_node,
+    say_unchanged,
 )
 from failoverd.cli.following import (
     follows,
@@ -53,6 +56,7 @@ from failoverd.observability.headline import clock_time, pause_warning
 @click.option("--upgrade", is_flag=True, help="Prepare to run pg_upgrade on NODE, the primary.")
 @follows(VERIFY_S)
 @yes_option
+@report_option
 @click.pass_obj
 def maintenance(
     obj: Context,
@@ -69,6 +73,7 @@ def maintenance(
     """Put NODE into maintenance before working on it: it is not promoted or reported as down.
 
     Without NODE, failovers are suspended for the whole cluster, as with `failoverd pause`.
+    If the command is repeated, the time counts from then.
     """
     if force and not switchover:
         fail("--force requires --switchover", EXIT_USAGE)
@@ -190,19 +195,29 @@ def _wait_until_it_may_stop(obj: Context, node: str, *, may_hang: bool) -> None:
     click.echo(f"To end the maintenance sooner: failoverd maintenance off {node}")
 
 
+def not_paused(status: Status) -> str:
+    return "failoverd is not paused" if status["paused_by"] is None else ""
+
+
+def _not_in_maintenance(node: str, status: Status) -> str:
+    is_off = node in status["nodes"] and status["nodes"][node]["maintenance"] is None
+    return f"{node} is not in maintenance" if is_off else ""
+
+
 def _end_maintenance(obj: Context, status: Status, node: str | None) -> None:
     """End the maintenance of one node or, if `node` is None, of the whole cluster."""
     named = [name for name, fields in status["nodes"].items() if fields["maintenance"]]
-    nodes = named if node is None else [node]
+    nodes, has_ended = named if node is None else [node], False
     if status["paused_by"] is not None and node in (None, status["primary"]):
         obj.confirm_resuming(status)
-        obj.act("maintenance", {"on": False})
+        has_ended = obj.act("maintenance", {"on": False}, why_needless=not_paused)
         nodes = [name for name in nodes if name != status["primary"]]
     elif not nodes:
-        click.echo("No node is in maintenance.")
+        say_unchanged("no node is in maintenance")
     for name in nodes:
-        obj.act("maintenance", {"on": False, "node": name})
-    if status["paused_by"] is not None or nodes:
+        why_needless = functools.partial(_not_in_maintenance, name)
+        has_ended |= obj.act("maintenance", {"on": False, "node": name}, why_needless=why_needless)
+    if has_ended:
         verify(obj, pending("resume"))
         verdict, forecast = await_checks(obj)["headline"]
         click.echo("\n".join(filter(None, (forecast, verdict))))

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from failoverd.cli.change_report import report_option
 from failoverd.cli.check import CHECK_S, check_lines, verdict_of
 from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
 from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, EXIT_USAGE, Context, fail
@@ -220,6 +221,7 @@ def add_host(
 )
 @verbose_option
 @yes_option
+@report_option
 @click.pass_obj
 def add(
     obj: Context, /, *, source: str | None, max_rate_bytes: int | None, verbose: bool, **typed: Any
@@ -240,6 +242,7 @@ def add(
 @click.argument("node")
 @verbose_option
 @yes_option
+@report_option
 @click.pass_obj
 def remove(obj: Context, node: str, *, verbose: bool) -> None:
     """Take NODE out of the cluster and stop its server, but leave its data.

@@ -15,7 +15,9 @@ from typing import Any, NoReturn, cast
 
 import click
 
+from failoverd.changes import begin_change
 from failoverd.cli.application_effect import failover_text, write_pause_text
+from failoverd.cli.change_report import report_option
 from failoverd.cli.context import (
     EXIT_REFUSED,
     EXIT_USAGE,
@@ -25,10 +27,12 @@ from failoverd.cli.context import (
     exit_refused,
     fail,
     force_option,
+    is_leader,
     lose_slots_option,
     offer_of,
     require_node,
     require_terminal,
+    say_unchanged,
 )
 from failoverd.cli.copy_progress import follow_copy
 from failoverd.cli.following import (
@@ -439,6 +443,7 @@ def require_redirected(after: Status) -> None:
 @force_option
 @follows(SWITCHOVER_S)
 @yes_option
+@report_option
 @click.pass_obj
 def switchover(  # noqa: PLR0913 - one for each option
     obj: Context,
@@ -453,8 +458,12 @@ def switchover(  # noqa: PLR0913 - one for each option
     force: bool,
 ) -> None:
     """Promote a standby without data loss, and make the old primary a standby."""
+    if dry_run:
+        obj.begin_dry_run()
+    if cancel and dry_run:
+        fail("--cancel and --dry-run cannot be used together", EXIT_USAGE)
     if cancel:
-        obj.act("cancel", {}, "Cancelled: nothing is scheduled now.")
+        obj.act("cancel", {}, "Cancelled: nothing is scheduled now.", why_needless=_not_scheduled)
         return
     if to and site:
         fail("--to and --site cannot be used together", EXIT_USAGE)
@@ -463,6 +472,10 @@ def switchover(  # noqa: PLR0913 - one for each option
     before, old = obj.with_primary()
     if site is not None and site not in {node.get("site") for node in before["nodes"].values()}:
         fail(f"refused: there is no node in site {site!r}")  # An older daemon would ignore it.
+    if to == old and at is None and _has_settled_primary(before):
+        say_unchanged(f"{to} is already the primary")
+        require_redirected(before)
+        return
     body: dict[str, Any] = {"to": to, "lose_slots": lose_slots, "force": force}
     body |= {"site": site} if site else {}
     if dry_run:
@@ -485,6 +498,18 @@ def switchover(  # noqa: PLR0913 - one for each option
         return
     obj.act("switchover", body, f"{plan}Accepted: switching over to {target}.")
     _follow_switchover(obj, old)
+
+
+def _not_scheduled(status: Status) -> str:
+    is_idle = status["scheduled"] is None and status["incident"] is None
+    return "no switchover is scheduled" if is_idle else ""
+
+
+def _has_settled_primary(status: Status) -> bool:
+    """Return whether the primary is seen to work, and nothing is about to replace it."""
+    is_idle = status["state"] in ("watching", "paused") and status["incident"] is None
+    is_drill = status["scheduled"] is not None and status["scheduled"]["home"] is not None
+    return is_idle and not is_drill and status["diagnosis"] in SERVES and is_leader(status)
 
 
 @click.command()
@@ -659,6 +684,8 @@ def tell_dry_run(obj: Context, request: dict[str, Any], *, verbose: bool) -> NoR
     _print_warnings(plan)
     if plan["refused"] is not None:
         click.echo(f"The command would be refused now: {plan['refused']}")
+    else:
+        begin_change()  # With --json, this reports the change and ends the dry run.
     click.echo("Nothing was done.")
     sys.exit(0 if plan["refused"] is None else EXIT_REFUSED)
 

@@ -7,6 +7,7 @@ import time
 import click
 
 from failoverd import clock
+from failoverd.changes import retract_change
 from failoverd.cli.check import CHECK_S
 from failoverd.cli.client import TimedOut, Unreachable, ask
 from failoverd.cli.context import POLL_S, Context, fail
@@ -26,9 +27,11 @@ VERDICT_S = 30.0
 
 def hold_primary(obj: Context, node: str, purpose: str, reason: str) -> None:
     """Begin or continue a hold, and return once the primary may be stopped."""
-    if "hold" not in obj.status():
+    if "hold" not in (before := obj.status()):
         fail(f"refused: the running daemon is too old for --{purpose}. Restart it first")
     obj.act("hold", {"node": node, "purpose": purpose, "reason": reason})
+    if before["hold"] is not None and before["hold"]["phase"] not in ("starting", "admitting"):
+        retract_change()  # The daemon accepts the command again, and ignores it.
     status = verify(obj, pending("hold"))
     hold = status["hold"]
     if hold is None:

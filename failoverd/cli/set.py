@@ -7,6 +7,7 @@ import sys
 
 import click
 
+from failoverd.cli.change_report import report_option
 from failoverd.cli.client import Remote
 from failoverd.cli.context import EXIT_USAGE, Context, fail
 from failoverd.cli.following import yes_option
@@ -24,6 +25,7 @@ from failoverd.cli.verification import print_verdict
 @click.option("--ssh-user", help="The user to log in as [the one that setup used].")
 @click.option("--dry-run", is_flag=True, help="Validate and show the change; change nothing.")
 @yes_option
+@report_option
 @click.pass_obj
 def set_settings(
     obj: Context,
@@ -43,6 +45,8 @@ def set_settings(
     from failoverd.cli.set_on_nodes import set_on_nodes
     from failoverd.setup.set_settings import Change
 
+    if dry_run and obj.begin_dry_run():
+        dry_run = False
     if not all("=" in word for word in assignments) or not (assignments or resets or secrets):
         fail("expected NAME=VALUE, --reset NAME or --secret NAME", EXIT_USAGE)
     if isinstance(obj.daemon, Remote):

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 
 import click
 
-from failoverd.cli.context import Context, fail
+from failoverd.cli.context import Context, fail, say_unchanged
 from failoverd.cli.rolling_restart import is_active
 from failoverd.cli.rolling_restart_program import log_in, ssh_targets
 from failoverd.config.policy import node_settings
@@ -23,7 +23,7 @@ from failoverd.setup.set_settings import (
     why_no_restart_order,
     write_everywhere,
 )
-from failoverd.text import listed
+from failoverd.text import listed, they
 
 
 def set_on_nodes(
@@ -52,13 +52,19 @@ def set_on_nodes(
             if dry_run:
                 click.echo("Nothing was done.")
                 return False
-            obj.confirm(f"About to change {listed(list(previews))} of cluster {obj.cluster}.")
-            _settled_status(obj)
-            unconfirmed = write_everywhere([servers[node] for node in previews], changes)
+            outdated = [node for node, server in previews.items() if not server.is_applied]
+            unconfirmed: dict[str, str] = {}
+            if outdated:
+                obj.confirm(f"About to change {listed(outdated)} of cluster {obj.cluster}.")
+                _settled_status(obj)
+                unconfirmed = write_everywhere([servers[node] for node in outdated], changes)
     except SetupError as error:
         fail(f"refused: {error}")
-    changed = [node for node in previews if node not in unconfirmed]
-    click.echo(f"Changed {listed(changed, 'no node')}.")
+    if outdated:
+        changed = [node for node in outdated if node not in unconfirmed]
+        click.echo(f"Changed {listed(changed, 'no node')}.")
+    else:
+        say_unchanged(f"{they(list(previews), 'has', 'have')} these settings already")
     for node, why in unconfirmed.items():
         click.echo(f"{node} has not confirmed the change: {why}", err=True)
     if missing := [*away, *unconfirmed]:

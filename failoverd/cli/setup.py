@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from failoverd.changes import begin_change
+from failoverd.cli.change_report import report_option
 from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
 from failoverd.cli.context import EXIT_USAGE, Context, fail
 from failoverd.cli.nodes import Link, add_host, verbose_option
@@ -61,7 +63,9 @@ _CONFIG_OF_SERVICE = Path("/etc/failoverd/config.yaml")
 @click.option("--port", type=int, help="Select the server by port, if a host runs several.")
 @click.option("--data-dir", help="Select the server by data directory, if a host runs several.")
 @click.option("--print", "to_print", is_flag=True, help="Print the commands for the hosts instead"
-              " of running them.")  # fmt: skip
+              " of running them. With --json, only report whether setup would change"
+              " anything.")  # fmt: skip
+@report_option
 @click.option("--undo", is_flag=True, help="Remove what any setup of this cluster installed.")
 @click.option(
     "--from",
@@ -87,6 +91,8 @@ def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
 
     if isinstance(obj.daemon, Remote):
         fail("setup must run on the daemon's host and cannot be used with --url", EXIT_USAGE)
+    if typed["to_print"] and obj.begin_dry_run():
+        typed |= {"to_print": False, "yes": True}
     file = Path(obj.config).absolute()
     wanted = Wanted(file=file, cluster=obj.wanted, **typed)
     if wanted.has_balancer and wanted.start_gate is False:
@@ -149,6 +155,7 @@ def _end_daemon(obj: Context, here: Shell, state_dir: Path | None) -> None:
     from failoverd.api.server import peer_of
     from failoverd.setup.hosts import SetupError
 
+    begin_change()
     try:
         _, body = ask(obj.daemon, "GET", "/api/v1/clusters")
     except (Unreachable, TimedOut) as error:

@@ -101,7 +101,8 @@ def add_node(session: Session, request: AddRequest) -> list[str]:
 
     Return what to change in the load balancer. Raises SetupError with a hint for the operator.
     """
-    addition = _inspect(session, request)
+    if (addition := _inspect(session, request)) is None:
+        return []
     name, cluster, status = addition.name, session.configuration.cluster, addition.status
     system = addition.members[0].server.sql["system_identifier"]
     standby = member_on(addition.host, name, cluster, system)
@@ -124,7 +125,8 @@ def add_node(session: Session, request: AddRequest) -> list[str]:
     return list(balancer_text.addition_advice(cluster, name, addition.host, addition.members[0]))
 
 
-def _inspect(session: Session, request: AddRequest) -> _Addition:
+def _inspect(session: Session, request: AddRequest) -> _Addition | None:
+    """Inspect all hosts. Return None if the one to add is the cluster's primary."""
     cluster, status = session.configuration.cluster, session.daemon.status()
     if request.name is not None and not is_name(request.name):
         raise SetupError("--name: use up to 63 letters, digits, dots, underscores and hyphens")
@@ -144,9 +146,8 @@ def _inspect(session: Session, request: AddRequest) -> _Addition:
     name = _name_of(host, request.name, cluster, status)
     _require_valid_site(request.site, name, cluster)
     if status is not None and name == status["primary"]:
-        raise SetupError(
-            f"{request.host} is already in the cluster as the node {name}, and it is the primary."
-        )
+        click.echo(f"Nothing was changed: {request.host} is already the primary, as node {name}.")
+        return None
     members, missing = running_members(session, hosts, status, but=name)
     for member in members:
         if member.host.host_keys == host.host_keys and member.host.addresses == host.addresses:
@@ -202,7 +203,8 @@ def _adopt(addition: _Addition, standby: Member) -> None:
     pending = what_is_left(plan, addition.shells)
     slots = [*slot_steps([members[0], standby])] if edit.cluster.keeper is not None else []
     slots = what_is_left(slots, addition.shells)
-    if pending or slots or edit.after != edit.before:
+    has_changes = bool(pending or slots or edit.steps)
+    if has_changes:
         introduction = f"{name} already runs a standby of this cluster, so nothing is copied."
         _confirm_plan(addition, introduction, [*pending, *slots, *edit.steps])
     session.plan.carry_out_together(pending, addition.shells)
@@ -213,7 +215,10 @@ def _adopt(addition: _Addition, standby: Member) -> None:
     if addition.status is None:
         click.echo(f"{name} will be monitored once the daemon runs: systemctl start failoverd")
         return
-    session.daemon.reload()
+    if has_changes or name not in addition.status["nodes"] or session.unfinished.of(name):
+        session.daemon.reload()
+    else:
+        click.echo(f"Nothing was changed: {name} is already a node of {edit.name}.")
     if not standby.server.sql["upstream"] and name not in addition.status["nodes"]:
         raise SetupError(
             f"{name} is now a node of the cluster, but it is not streaming, so it cannot be"

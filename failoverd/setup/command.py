@@ -12,6 +12,7 @@ from pathlib import Path
 
 import click
 
+from failoverd.changes import add_detail
 from failoverd.config.models import Cluster
 from failoverd.config.policy import USUAL_PASSWORD_FILE
 from failoverd.core.facts.keeper import KEEPER
@@ -86,6 +87,8 @@ Existing = tuple[str, Cluster]
 """The name and settings of a cluster in an existing configuration file."""
 AddHost = Callable[[str], Sequence[str]]
 """Runs `failoverd add` for a host, and returns what to change in the load balancer."""
+
+_AFTER_PASTING = "\nAfter running these commands, run `failoverd setup` again to start monitoring."
 
 
 @dataclass(frozen=True, slots=True)
@@ -273,6 +276,7 @@ def _check_result(
 ) -> int:
     """Return the exit status of `failoverd check`, and say how to start a daemon if none runs."""
     status = _run_check(local, wanted, managers)
+    add_detail("ready", status == 0)
     if not (has_added or _has_service(local) or daemon.status()):
         click.echo(f"Start it: failoverd -c {shlex.quote(str(wanted.file))} run")
     return status
@@ -292,12 +296,8 @@ def _add_hosts(
             raise
     if not print_haproxy() and advice:
         wanted.say("\n".join(advice))
-    if wanted.to_print:
-        wanted.say(
-            "\nAfter running these commands, run `failoverd setup` again to start monitoring."
-        )
-        for host in hosts:
-            wanted.say(f"The commands for {host} cannot be printed. Run: failoverd add {host}")
+    for host in hosts if wanted.to_print else ():
+        wanted.say(f"The commands for {host} cannot be printed. Run: failoverd add {host}")
 
 
 def _print_haproxy(
@@ -399,6 +399,7 @@ def _set_up_servers(
     for note in (
         *_gate_cost(by_hand), *start_gate.reminders(gates),
         *_keeper_notes(wanted, draft, servers), *_mode_notes(wanted, draft, servers),
+        *([_AFTER_PASTING] if by_hand and wanted.to_print else []),
     ):  # fmt: skip
         wanted.say(note)
     return replace(draft, checks=balancer_text.planned_checks(extras, servers))

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from pydantic import TypeAdapter
 
+from failoverd.changes import begin_change
 from failoverd.host_program.program import utilities_for
 from failoverd.setup.hosts import SetupError, Shell
 from failoverd.setup.record_entry import Entry, decode_entry, encode_entry, entry_of
@@ -32,6 +33,7 @@ def _private_file(path: str, title: str, data: object) -> Step:
 
 
 def _write_or_delete(local: Shell, step: Step, *, is_empty: bool) -> None:
+    begin_change()
     path = step.arguments["path"]
     removal = f"remove_files {shlex.quote(path)}"
     result = local.run(utilities_for(removal) + removal if is_empty else step.act)
@@ -171,6 +173,31 @@ class Record:
     def forget(self, *entries: Entry) -> None:
         """Remove changes that were undone from the record."""
         self.save(entry for entry in self.made if entry not in entries)
+
+
+_NAMES = TypeAdapter(list[str])
+
+
+class RemovedNodes:
+    """The nodes that `failoverd remove` has taken out, to tell a repeated command from a typo."""
+
+    def __init__(self, record: Record, cluster: str) -> None:
+        self._record, self._cluster = record, cluster
+        self._path = f"{record.folder}/removed.json"
+        try:
+            self._all = _NAMES.validate_json(read_file(record.local, self._path) or "[]")
+        except ValueError:
+            raise SetupError(f"{self._path} is damaged. Delete it, then try again.") from None
+
+    def __contains__(self, node: str) -> bool:
+        return f"{self._cluster}/{node}" in self._all
+
+    def add(self, node: str) -> None:
+        if node not in self:
+            self._all.append(f"{self._cluster}/{node}")
+            step = _private_file(self._path, "the names of removed nodes", self._all)
+            self._record.add(step, "")
+            _write_or_delete(self._record.local, step, is_empty=False)
 
 
 Notes = dict[str, list[str]]

@@ -21,7 +21,7 @@ from failoverd.setup.addresses import resolved
 from failoverd.setup.config_edit import load_text
 from failoverd.setup.findings import Found, Member, known_addresses, streams_from
 from failoverd.setup.hosts import SetupError, Shell
-from failoverd.setup.record import Notes
+from failoverd.setup.record import Notes, RemovedNodes
 from failoverd.setup.record_entry import Entry
 from failoverd.setup.session import (
     Session,
@@ -104,16 +104,22 @@ def remove_node(session: Session, name: str) -> int:
     cleanup += () if stop else _disconnect_steps(removal)
     plan = [*release, *stop, *cleanup, *edit.steps]
     host_keys = list(_host_key_steps(removal))
-    is_known = name in status["nodes"] or removal.entries or session.unfinished.of(name)
-    if not (plan or is_known):
-        raise SetupError(f"there is no node {name}; the nodes are {listed(status['nodes'])}")
+    to_undo = removal.entries if isinstance(removal.host, Found) else []
+    removed = RemovedNodes(session.record, edit.name)
+    if not (plan or to_undo or name in status["nodes"] or session.unfinished.of(name)):
+        if name in removed:
+            click.echo(f"Nothing was changed: {name} has already been removed from {edit.name}.")
+            for note in _cleanup_reminder(removal):
+                click.echo(note)
+            return 0
+        if not removal.entries:
+            raise SetupError(f"there is no node {name}; the nodes are {listed(status['nodes'])}")
     _refuse_to_strand_followers(removal, stops_server=bool(stop))
     skipped = [
         f"{node} will be skipped ({why}). It may still have a replication slot or a pg_hba.conf"
         f" rule for {name}."
         for node, why in missing.items()
     ]
-    to_undo = removal.entries if isinstance(removal.host, Found) else []
     session.plan.propose(
         [*plan, *host_keys], shells, to_undo=to_undo,
         effect=[_effect(removal, stops_server=bool(stop)), *_consequences(removal)], after=skipped,
@@ -135,6 +141,7 @@ def remove_node(session: Session, name: str) -> int:
     is_complete = _clean_host(removal)
     session.plan.carry_out_together(host_keys, shells)
     session.record.forget(*(entry for entry, _, is_all in _host_keys(removal) if is_all))
+    removed.add(name)
     session.unfinished.keep(name, {})
     click.echo(f"{name} is no longer a node of {edit.name}. Its data directory was not removed.")
     for note in (*_reminders(removal), *other_daemons_note(status, "failoverd reload")):
@@ -524,12 +531,15 @@ def _clean_host(removal: _Removal) -> bool:
     return all(undone.result is Result.UNDONE for undone in results)
 
 
+def _cleanup_reminder(removal: _Removal) -> Iterator[str]:
+    if isinstance(removal.host, SetupError) and removal.entries:
+        command = f"failoverd remove {removal.name}"
+        yield f"If the node's host comes back, run this again to clean it up: {command}"
+
+
 def _reminders(removal: _Removal) -> Iterator[str]:
     name, cluster = removal.name, removal.session.configuration.cluster
-    if isinstance(removal.host, SetupError) and removal.entries:
-        yield (
-            f"If the node's host comes back, run this again to clean it up: failoverd remove {name}"
-        )
+    yield from _cleanup_reminder(removal)
     if balancer_text.is_balanced(cluster, removal.members[0]):
         yield balancer_text.removal_advice(name)
     for target in cluster.redirect:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import asyncssh
 
+from failoverd.changes import begin_change
 from failoverd.config.grants import verifier
 from failoverd.host_program.program import utilities_for
 from failoverd.setup.findings import Found, read_host
@@ -94,6 +95,7 @@ def carry_out(plan: Sequence[Step], shells: Mapping[str, Shell], record: Record)
     """
     refuse_impossible([*plan, record.step], shells)
     for step in plan:
+        begin_change()
         earlier = record.made
         record.add(step, shells[step.node].called)
         result = shells[step.node].run(step.act)
@@ -112,6 +114,8 @@ def carry_out_together(
     Each host's steps are sent in one SSH call. They are recorded before they run, so that an
     interruption leaves no change that cannot be undone. Raises SetupError on a failure.
     """
+    if plan:
+        begin_change()
     record.add_all([(step, shells[step.node].called) for step in plan])
     results = run_on_hosts(plan, shells, lambda step: step.act, until_failure=True)
     yield from (step for step, status, _ in results if status == 0)

@@ -20,6 +20,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from failoverd.changes import begin_change
 from failoverd.clock import monotonic
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.keeper import is_keeper
@@ -101,6 +102,8 @@ class Preview:
     """The primary's `synchronous_standby_names`. It is empty on a standby."""
     receivers: int = 0
     """The number of synchronous receivers that are connected."""
+    is_applied: bool = False
+    """Whether postgresql.auto.conf already has the change, and a running server has read it."""
 
     def needs_restart(self, name: str) -> bool:
         setting = self.running.get(name, Running())
@@ -186,6 +189,7 @@ def preview(server: Server, changes: Sequence[Change], *, is_up: bool) -> Previe
         connections,
         answer.field("synchronous"),
         answer.number("receivers") or 0,
+        is_applied=answer.field("applied") == "yes",
     )
     if reason := next(_server_objections(effect, answer, changes), ""):
         raise ChangeRefusedError(reason)
@@ -251,6 +255,7 @@ def write_everywhere(servers: Sequence[Server], changes: Sequence[Change]) -> di
 
     Return the reason for each host that wrote the changes but did not show that they apply.
     """
+    begin_change()
     writes = [_Write(server, changes) for server in servers]
     is_written = False
     with contextlib.suppress(KeyboardInterrupt):

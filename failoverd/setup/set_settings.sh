@@ -100,6 +100,22 @@ repeat_trial() {
 	not_done refused "a trial start with the new values gave no result"
 }
 
+# Succeed if writing the change would do nothing: the file has it, and a running server has read it.
+is_applied() {
+	[ "$(printf '%s\n' "$entries" | sort)" = "$(printf '%s\n' "$FD_secret_settings" | sort)" ] || return 1
+	scan
+	find_postmaster || return 0
+	modified=$(stat -L -c %y "$DATA/postgresql.auto.conf" 2>/dev/null) || return 1
+	[ "$(echo "select pg_conf_load_time() >= '$modified' and not exists ($(rejected_settings))" | sql)" = t ]
+}
+
+# Print a query for the changed settings that the server has not accepted. A setting that needs a
+# restart has an error in pg_file_settings until then.
+rejected_settings() {
+	echo "select from pg_file_settings f join pg_settings s on lower(s.name) = lower(f.name)
+		where lower(s.name) = any(string_to_array('$FD_changed', ' ')) and error is not null and context <> 'postmaster'"
+}
+
 # Validate the change on a copy of postgresql.auto.conf, and report its effect. Changes nothing.
 verb_try_settings() {
 	prepare_change
@@ -126,6 +142,7 @@ verb_try_settings() {
 		esac
 	done
 	for name in $STANDBY_LIMITS; do say_value new "$new" "${name%:*}"; done
+	! is_applied || say applied yes
 	finish 0 tried ""
 }
 
@@ -138,7 +155,6 @@ reload_if_running() {
 }
 
 # Reload a running server, and exit unless a new session shows that it has accepted the change.
-# A setting that needs a restart has an error in pg_file_settings until then.
 reload_and_verify() {
 	scan
 	find_postmaster || return 0
@@ -148,9 +164,7 @@ reload_and_verify() {
 	[ "$was_reached" = 0 ] || not_done unverified "$(complaint "$written_at")"
 	for pause_s in 0 0.1 0.2 0.7 1 1 2; do
 		sleep "$pause_s"
-		query unverified "select extract(epoch from pg_conf_load_time()) >= $written_at and not exists (
-			select from pg_file_settings f join pg_settings s on lower(s.name) = lower(f.name)
-			 where lower(s.name) = any(string_to_array('$FD_changed', ' ')) and error is not null and context <> 'postmaster')"
+		query unverified "select extract(epoch from pg_conf_load_time()) >= $written_at and not exists ($(rejected_settings))"
 		[ "$output" != t ] || return 0
 	done
 	not_done unverified "the server has not applied it. For the cause, see its log and pg_file_settings"

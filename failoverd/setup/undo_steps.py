@@ -6,6 +6,7 @@ import enum
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from failoverd.changes import begin_change
 from failoverd.setup import steps
 from failoverd.setup.hosts import Shell
 from failoverd.setup.record_entry import Entry
@@ -72,6 +73,7 @@ def undo_script(entry: Entry, keep_role: str = "") -> str:
 
 def undo_entry(entry: Entry, shells: Sequence[Shell], keep_role: str = "") -> Undone:
     """Undo a change that setup made, trying each of the given hosts until one succeeds."""
+    begin_change()
     complaints = []
     for shell in shells:
         answer = shell.run(undo_script(entry, keep_role))

@@ -105,7 +105,7 @@ class Cluster:
         if name == "rehearsal":
             return 200, {"refused": refused}
         daemon.told(command)
-        return 200, {"ok": refused is None, "message": refused or "done"}
+        return 409 if refused else 200, {"ok": refused is None, "message": refused or "done"}
 
     def types(self, line):
         """Run a command line, and return its output and exit status."""

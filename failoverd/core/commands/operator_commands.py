@@ -234,7 +234,8 @@ def _as_commanded(machine: Machine, command: events.Command, policy: Policy) -> 
 def _refuse_pause(machine: Machine, command: events.OperatorPause, _: Policy) -> str | None:
     if machine.hold is not None and machine.is_held:
         return restore.hold_refusal(machine.hold)
-    paused = command.until is None and isinstance(machine.state, Paused)
+    is_untimed = command.until is None and machine.paused_until is None
+    paused = is_untimed and isinstance(machine.state, Paused)
     return f"failoverd is already paused by {machine.paused_by}" if paused else None
 
 

@@ -107,8 +107,8 @@ def test_pause_lasts_until_resume_and_both_are_recorded_as_events(running):
     assert running.failoverd("pause").returncode == 0
     assert running.daemon.status()["state"] == "paused"
     again = running.failoverd("pause")
-    assert again.returncode == 1
-    assert "is already paused by" in again.stderr
+    assert again.returncode == 0
+    assert "is already paused by" in again.stdout
     assert "FAIL  demo: failover_possible" in running.failoverd("check").stdout
     assert running.failoverd("resume").returncode == 0
     assert "fail: " not in running.failoverd("status").stdout

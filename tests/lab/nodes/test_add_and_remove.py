@@ -237,7 +237,7 @@ def test_remove_keeps_unmanaged_guarantee_and_works_without_the_host(lab):
     lab.heal()
     operator.runs("failoverd remove pg3 --yes")
     assert (our_files(pg3), pg3.postmaster) == ([], None)
-    assert "there is no node pg3" in operator.runs("failoverd remove pg3 --yes", 1)
+    assert "pg3 has already been removed" in operator.runs("failoverd remove pg3 --yes")
 
     # A node that was deleted from the file by hand leaves a slot, which `remove` drops.
     make_synchronous(pg1, "")

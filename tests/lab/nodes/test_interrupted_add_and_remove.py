@@ -101,7 +101,7 @@ def test_rerun_finishes_add_and_remove_after_a_kill_at_every_step(lab, kind):
         operator.sees(operator.status, "the daemon answers")
         if remove_status != 0:
             rerun = operator.types(f"failoverd {REMOVE}")
-            assert rerun.returncode == 0 or "there is no node pg3" in rerun.stderr, rerun
+            assert rerun.returncode == 0, rerun
         assert (slots(pg1), our_files(pg3), pg3.postmaster) == (["pg2"], [], None)
         assert [file.read_text() for file in files] == before
         assert list(operator.status()["nodes"]) == ["pg1", "pg2"]

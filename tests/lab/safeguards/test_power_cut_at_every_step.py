@@ -86,7 +86,7 @@ def test_remove_add_and_set_finish(site):
         site.wait_for_writes()
         site.wait(lambda: site.status()["state"] == "watching", "the daemon monitors the primary")
 
-    finish(site, "remove", "pg2", after_boot=serve, or_says="there is no node pg2")
+    finish(site, "remove", "pg2", after_boot=serve)
     assert list(site.status()["nodes"]) == ["pg1"]
     assert ("pg2" in slots(pg1), our_files(pg2), pg2.postmaster) == (False, [], None)
     assert not unfinished.exists()

@@ -19,7 +19,7 @@ from tests.support.unblocking import Cluster, run_command
     ("words", "refusal"),
     [
         ("switchover --to pg9", "unknown node 'pg9'; the nodes are pg1 and pg2"),
-        ("switchover --to pg1", "pg1 is already the primary"),
+        ("switchover --to pg1 --at 2099-01-01T03:00", "pg1 is already the primary"),
         (
             "confirm-fenced pg1 --reason ...",
             "replace the --reason placeholder with how you know that pg1 is",
