@@ -122,7 +122,7 @@ def test_unfence_succeeds_if_the_primary_has_come_back():
 
 def test_resume_succeeds_if_the_pause_has_expired():
     assert typed(offering_failover(), "resume") == (0, f"{NEEDLESS}the pause has ended.\n")
-    assert typed(pair(), "resume")[0] == 1
+    assert typed(pair(), "resume") == (0, "Nothing was changed: failoverd is not paused.\n")
 
 
 def test_end_of_a_maintenance_succeeds_if_it_has_expired():
