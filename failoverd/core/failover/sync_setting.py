@@ -2,9 +2,9 @@
 
 The value is ANY k of the receivers that keep up. `managed` lowers k when too few do, and `strict`
 never does. A failover must hear from the named receivers, so a standby that is away is left out
-where possible. But the keeper is never named without the standbys: it can be lost together with the
-daemon, which could then not name a standby that has returned. The keeper itself stays named while
-its WAL can be read, because it then blocks no failover.
+where possible. But the keeper is never named without a standby: it can be lost together with the
+daemon, which could then not name a standby that has returned. The standbys that went away last
+therefore stay named. So does the keeper while its WAL can be read, as it then blocks no failover.
 
 `synchronous_from: other_site` leaves out the receivers in the primary's site. `managed` names them
 again while too few others keep up.
@@ -54,10 +54,19 @@ def sync_setting(
     if not is_strict(machine, policy):
         count = min(count, receivers)
     if len(standbys) < count:
-        standbys = promotable
+        recent = [node for node in promotable if node in standbys or _was_in_use(machine, node)]
+        standbys = recent if min(len(recent), receivers) >= count else promotable
     names = [machine.memory.name_on_primary(node) for node in standbys]
     names += keeper if has_keeper or receivers < count or observed_keeper(machine) else []
     return format_setting(count, names or [NOBODY])
+
+
+def _was_in_use(machine: Machine, node: NodeName) -> bool:
+    """Return whether the node is the primary that is being replaced, or its commits wait for it."""
+    memory = machine.memory
+    required = parse_setting(memory.promise.standby_names) if memory.promise else None
+    is_named = required is not None and required.covers(memory.name_on_primary(node))
+    return is_named or node == memory.primary
 
 
 def remote_receivers(policy: Policy, primary: NodeName) -> frozenset[NodeName]:

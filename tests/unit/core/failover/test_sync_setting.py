@@ -11,6 +11,7 @@ from failoverd.core.commands.rolling_restart import why_commits_would_hang
 from failoverd.core.facts.cluster import WallTime
 from failoverd.core.facts.keeper import KeeperReport, KeeperState
 from failoverd.core.failover.preconditions import trial_election
+from failoverd.core.failover.sync_setting import setting_at_promotion
 from failoverd.core.state.events import (
     ClockSet,
     OperatorMaintains,
@@ -91,6 +92,27 @@ def test_strict_honors_both_settings_while_it_drops_one_of_two_standbys():
     assert trial_election(None, daemon.machine, policy, disk_is_lost=True).candidate is None
     daemon.sees(healthy(sync=ONLY_PG2, senders=rows[:1]), streaming(), gone())
     assert trial_election(None, daemon.machine, policy, disk_is_lost=True).candidate == PG2
+
+
+def trio_with_keeper_and_pg3_off():
+    daemon = KeeperDaemon(
+        replace(KEPT, nodes=TRIO.nodes), report=KeeperReport(KeeperState.STREAMING, kept())
+    )
+    rows = standby_row(), keeper_row()
+    return daemon.keeps_seeing(healthy(sync=WITH_KEEPER, senders=rows), standby(), gone())
+
+
+def test_standby_that_is_off_is_not_named_again_while_the_other_one_reboots():
+    daemon = trio_with_keeper_and_pg3_off()
+    daemon.keeps_seeing(healthy(sync=WITH_KEEPER, senders=(keeper_row(),)), gone(), gone())
+    assert daemon.settings == {}
+    daemon.keeps_seeing(healthy(sync=WITH_KEEPER), gone(), gone())  # Commits hang.
+    assert daemon.settings == {PG1: f'ANY 1 ("pg2", "pg3", "{NAME}")'}
+
+
+def test_standby_that_is_off_is_not_named_again_by_a_promotion():
+    daemon = trio_with_keeper_and_pg3_off()
+    assert setting_at_promotion(daemon.machine, daemon.policy, PG2) == DORMANT
 
 
 def test_strict_prepares_a_standby_for_a_promotion_by_hand():
