@@ -123,6 +123,8 @@ def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[False
             suspected = ()
         elif (index := _alarm_ended_by(timed, alarms)) is not None:
             alarms[index] = replace(alarms[index], told=(*alarms[index].told, timed))
+        elif timed.entry.from_state is StateName.STARTING and timed.entry.down_s_ago is not None:
+            alarms.append(FalseAlarm(number, (timed,)))  # It was down while the daemon was away.
     return (*alarms, *([FalseAlarm(first, suspected)] if suspected else []))
 
 

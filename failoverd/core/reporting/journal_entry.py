@@ -18,6 +18,7 @@ from failoverd.core.diagnosis.memory import (
     Memory,
     Outage,
     capped_wal_rate,
+    same_start,
 )
 from failoverd.core.diagnosis.outage import is_gap
 from failoverd.core.diagnosis.restored_primary import rewound_bytes
@@ -371,6 +372,8 @@ def journal_entry(
         if new == old and after.memory.restore and after.memory.restore.was_announced:
             entry = replace(entry, is_announced_restore=True)
     entry = _with_outage(entry, before, after, policy)
+    if _was_restarted_while_away(before, after) and not entry.adopted:
+        return _with_unseen_outage(entry, before, after)
     return replace(entry, down_s_ago=0.0) if _was_restarted_unseen(before, after) else entry
 
 
@@ -382,6 +385,36 @@ def _was_restarted_unseen(before: Machine, after: Machine) -> bool:
     old, new = before.view.report(primary).last_server, after.view.server(primary)
     is_unseen = outage.failed_by is None or outage.is_only_unreachable
     return bool(is_unseen and old and new and old.postmaster_started != new.postmaster_started)
+
+
+def _was_restarted_while_away(before: Machine, after: Machine) -> bool:
+    """Return whether a daemon that starts finds its primary running as a new process."""
+    if not isinstance(before.state, states.Starting) or before.incident or before.is_held:
+        return False
+    report = after.primary_report if after.memory.primary else None
+    if report is None or report.server is None or report.name != before.memory.primary:
+        return False
+    known = before.memory.calibrations.get(report.name)
+    if known is None or not report.writable or before.memory.outage is not None:
+        return False
+    return not same_start(report.server.postmaster_started, known.postmaster_started)
+
+
+def _with_unseen_outage(entry: JournalEntry, before: Machine, after: Machine) -> JournalEntry:
+    """Record an outage that lies somewhere between the last probe and the daemon's start."""
+    worked_at = before.memory.primary_lsn_at
+    if worked_at is None:
+        return entry
+    unseen_s = round(max(0.0, after.primary_report.held.ended_at - worked_at), 3)
+    return replace(
+        entry,
+        old_primary=after.memory.primary,
+        last_worked_s_ago=unseen_s,
+        failed_s_ago=unseen_s,
+        down_s_ago=0.0,
+        last_failed_s_ago=0.0,
+        outage_has_gap=True,
+    )
 
 
 def _is_restore_news(before: Machine, after: Machine) -> bool:
@@ -443,6 +476,11 @@ def entry_parts(
         (EntryKind.COMMAND, after.plan_ended != before.plan_ended and after.plan_ended),
         (EntryKind.DIAGNOSIS, is_split_over and "The split brain is over."),
         (EntryKind.COMMAND, is_poll and _maintenance_text(before, after)),
+        (
+            EntryKind.DIAGNOSIS,
+            _was_restarted_while_away(before, after)
+            and f"{after.memory.primary} was restarted while failoverd was not watching.",
+        ),
         *((EntryKind.INTEGRITY, threat) for threat in new_threats(before, after)),
         (EntryKind.RESTART, restart_change_text(before, after)),
         (EntryKind.COMMAND, rolling_restart_change_text(before, after)),
@@ -646,7 +684,9 @@ def _kind(before: Machine, event: events.Event, after: Machine, policy: Policy) 
             return EntryKind.SYNCHRONOUS
         case events.Observed() if released_standbys_text(before, after):
             return EntryKind.SLOTS
-        case events.Observed() if before.diagnosis is not after.diagnosis:
+        case events.Observed() if (
+            before.diagnosis is not after.diagnosis or _was_restarted_while_away(before, after)
+        ):
             return EntryKind.DIAGNOSIS
         case events.Observed() if misdirected_text(before, after):
             return EntryKind.TARGET

@@ -10,7 +10,12 @@ import pytest
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.powered import Shutdown
 from tests.lab.unattended.scenarios import measure
-from tests.lab.unattended.shutdowns import assert_handed_over, assert_recovers, wait_until_booted
+from tests.lab.unattended.shutdowns import (
+    assert_handed_over,
+    assert_recovers,
+    incidents,
+    wait_until_booted,
+)
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
 with_and_without_keeper = pytest.mark.parametrize(
@@ -67,6 +72,7 @@ def test_all_hosts_are_shut_down_together_in_any_order(lab, keeper):
         roles = {"primary": site.primary, "standby": site.standbys[0], "monitor": site.monitor}
         hosts = [roles[role] for role in order]
         print(order, offset_s, end=": ")  # noqa: T201
+        known = len(incidents(site))
         for host in hosts:
             site.begin_shutdown(host)
             time.sleep(offset_s)
@@ -77,6 +83,36 @@ def test_all_hosts_are_shut_down_together_in_any_order(lab, keeper):
             time.sleep(offset_s)
         assert_recovers(site)
         print(f"protected after {time.time() - booted_at:.1f} s")  # noqa: T201
+        assert len(incidents(site)) > known, "the history does not show the outage"
+
+
+def test_primary_that_is_lost_during_a_reboot_is_replaced_although_a_third_host_is_off(lab):
+    site = FailoverdSite.build(lab, standbys=2, keeper=True)
+    primary, (rebooted, off) = site.primary, site.standbys
+
+    def named() -> str:
+        return primary.sql("show synchronous_standby_names")
+
+    site.shut_down(off)
+    site.wait(lambda: off.name not in named(), "commits do not wait for the host that is off")
+    site.shut_down(rebooted)
+    site.assert_holds(lambda: off.name not in named(), 8, "it is not named again")
+    site.power_off(primary)
+    site.power_on(rebooted)
+    site.wait(lambda: site.primary is rebooted, "the rebooted standby takes over")
+    site.assert_nothing_lost()
+    site.assert_never_two_primaries()
+
+
+def test_standby_that_boots_as_its_primary_is_lost_takes_over_without_a_refusal(lab):
+    site = FailoverdSite.build(lab)
+    primary, (standby,) = site.primary, site.standbys
+    site.power_off(site.monitor, primary, standby)
+    site.power_on(standby)
+    site.wait(lambda: standby.sql("select 1") == "1", "the standby has started")
+    site.power_on(site.monitor)
+    site.wait(lambda: site.primary is standby, "the standby takes over")
+    assert "refused" not in [incident["outcome"] for incident in incidents(site)]
 
 
 def test_standby_that_is_shut_down_just_after_its_primary_has_every_commit(lab):

@@ -6,7 +6,13 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import SHUTDOWN_MAINTENANCE_S, ControlState, Timeline, WallTime
+from failoverd.core.facts.cluster import (
+    SHUTDOWN_MAINTENANCE_S,
+    ControlState,
+    Outcome,
+    Timeline,
+    WallTime,
+)
 from failoverd.core.policy import Choice, Mode, RejoinChoice, TargetPolicy
 from failoverd.core.reporting.journal_entry import entry_parts
 from failoverd.core.reporting.sentences import state_sentence
@@ -29,8 +35,9 @@ from failoverd.core.state.effects import (
 from failoverd.core.state.events import Observed, OperatorMaintains, OperatorPause, Trigger
 from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.results import Checkpointed, Confirmed, NotConfigured, Promoted
-from failoverd.core.state.states import Fencing, Reverting, Watching
+from failoverd.core.state.states import Blocked, Fencing, Reverting, Suspect, Watching
 from failoverd.core.step import step
+from failoverd.journal.records import TimedEntry, false_alarms
 from failoverd.observability.headline import history_row, what_happened
 from failoverd.observability.incident_advice import next_steps
 from failoverd.observability.incident_summary import summary
@@ -42,6 +49,7 @@ from tests.support.builders import (
     PG1,
     PG2,
     WORDS,
+    cut_off,
     dead,
     gone,
     healthy,
@@ -255,3 +263,36 @@ def test_history_and_report_say_that_the_host_was_shut_down_and_nothing_was_lost
     assert "pg1 rejoins by itself when its host has booted." in next_steps(incident, teller.of(1))
     assert history_row(incident)[1] == "pg1's host was shut down, switchover"
     assert what_happened(incident).startswith("pg1's host was shut down, pg2 took over")
+
+
+def sees_rebooted_standby_alone(daemon, lag=0):
+    return daemon.sees(gone(), cut_off(lag, reach=Outcome.TIMED_OUT, position_unknown=True))
+
+
+def test_short_wait_for_a_rebooted_standbys_replay_is_no_refused_failover():
+    daemon = watching(replace(READY, fences_without_host=True))
+    teller = Teller(daemon)
+    for lag in range(6, 0, -1):
+        assert isinstance(sees_rebooted_standby_alone(daemon, lag).state, Suspect)
+    for _ in range(3):
+        sees_rebooted_standby_alone(daemon, 1)
+    assert isinstance(daemon.state, Fencing)
+    assert not [entry for _, _, entry in teller.rows if entry.outcome]
+
+
+def test_long_wait_for_a_rebooted_standbys_replay_blocks_the_failover():
+    daemon = watching(replace(READY, fences_without_host=True))
+    for lag in range(20, 0, -1):
+        sees_rebooted_standby_alone(daemon, lag)
+    assert isinstance(daemon.state, Blocked)
+
+
+@pytest.mark.parametrize("was_restarted", [True, False])
+def test_history_lists_a_primary_that_was_restarted_while_the_daemon_was_away(was_restarted):
+    daemon = watching(READY).restarted(away_s=40)
+    teller = Teller(daemon)
+    primary = healthy(postmaster_started="1700000130") if was_restarted else healthy()
+    daemon.sees(primary, streaming()).sees(primary, streaming())
+    alarms = false_alarms((n, False, TimedEntry(*row[1:])) for n, row in enumerate(teller.rows))
+    rows = [history_row(summary("main", "s1", alarm.told))[1::3] for alarm in alarms]
+    assert rows == [("writes were down on pg1", "at most 41.0 s")] * was_restarted
