@@ -36,6 +36,7 @@ from failoverd.survey.application import application_of
 from failoverd.survey.assemble import survey_of
 from failoverd.survey.comparison import compare_nodes
 from failoverd.survey.findings import ReadinessFindings, Scope
+from failoverd.survey.owners import with_owners
 from failoverd.survey.probes import daemon_host_readiness
 
 NODES_S = 3.0
@@ -69,6 +70,7 @@ async def survey_without_daemon(name: str, configuration: Configuration) -> Surv
                 has_answered=lambda key: probes[key].done() and probes[key].result().host.look.ok,
             )
             await findings.collect(nodes, policy, own_host, scope)
+        findings.own = with_owners(findings.own, configuration, name)
         machine = _machine_after_probes(
             {key: probe.result() for key, probe in probes.items()}, policy, memory
         )

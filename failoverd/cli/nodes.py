@@ -33,6 +33,12 @@ SETTLE_S = 10.0
 POLL_S, NOTICE_S, QUIET_S = 0.1, 3.0, 10.0
 AGAIN = "Then run the same command again. It continues where it stopped."
 
+move_aside_option = click.option(
+    "--move-aside",
+    is_flag=True,
+    help="Stop the unused default cluster that the PostgreSQL packages created on a new"
+    " standby's host, and rename its directory. --yes does not imply this.",
+)
 verbose_option = click.option(
     "--verbose", is_flag=True, help="Show each file, rule and setting that is changed."
 )
@@ -207,12 +213,7 @@ def add_host(
 @click.option("--name", help="Name of the node [the standby's application_name, or the host name].")
 @click.option("--site", help="Site of the node, if the other nodes have sites.")
 @copy_options
-@click.option(
-    "--move-aside",
-    is_flag=True,
-    help="Stop the unused default cluster that the PostgreSQL packages created on the host, and"
-    " rename its directory. --yes does not imply this.",
-)
+@move_aside_option
 @click.option(
     "--allow-other-collation",
     is_flag=True,

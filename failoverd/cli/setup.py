@@ -15,7 +15,7 @@ from failoverd.changes import begin_change
 from failoverd.cli.change_report import report_option
 from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
 from failoverd.cli.context import EXIT_USAGE, Context, fail
-from failoverd.cli.nodes import Link, add_host, verbose_option
+from failoverd.cli.nodes import Link, add_host, move_aside_option, verbose_option
 from failoverd.text import shell_word
 
 if TYPE_CHECKING:
@@ -60,6 +60,14 @@ _CONFIG_OF_SERVICE = Path("/etc/failoverd/config.yaml")
 @click.option("--health-port", type=click.IntRange(1, 65535), metavar="PORT", help="Answer"
               " Patroni-compatible health checks on this port of each host [Patroni's, or"
               " 8008]. This also installs the start gate.")  # fmt: skip
+@click.option(
+    "--templated",
+    type=click.Choice(["config.yaml", "pg_hba.conf"]),
+    multiple=True,
+    help="Never edit this file, but print the lines that its template needs. A new configuration"
+    " keeps the choice in its key `templated`.",
+)
+@move_aside_option
 @click.option("--port", type=int, help="Select the server by port, if a host runs several.")
 @click.option("--data-dir", help="Select the server by data directory, if a host runs several.")
 @click.option("--print", "to_print", is_flag=True, help="Print the commands for the hosts instead"
@@ -77,7 +85,7 @@ _CONFIG_OF_SERVICE = Path("/etc/failoverd/config.yaml")
     " and show how to migrate from that tool.",
 )
 @click.pass_obj
-def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
+def setup(obj: Context, /, *, undo: bool, move_aside: bool, **typed: Any) -> None:
     """Find the PostgreSQL servers on HOST... and set up everything needed to monitor them.
 
     You need SSH access to the hosts, as root or with sudo. Setup shows its changes and asks before
@@ -111,7 +119,8 @@ def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
             sys.exit(undo_setup(request, agreed, functools.partial(_end_daemon, obj)))
         with reporting_daemon_failure(Shell("")):
             link = Link(obj, verbose=wanted.verbose)
-            status = set_up(wanted, agreed, functools.partial(add_host, link), link)
+            add = functools.partial(add_host, link, move_aside=move_aside)
+            status = set_up(wanted, agreed, add, link)
         sys.exit(status)
     except PartialUndoError as error:
         fail(str(error), EXIT_USAGE)

@@ -19,6 +19,9 @@ import secrets
 from failoverd.core.readiness.server_checks import PRIVILEGES, grant_statements, wanted_privileges
 from failoverd.text import sql_identifier, sql_literal
 
+REPLICATION_ROLE, HEALTH_ROLE = "failoverd_replication", "failoverd_health"
+"""The names that `failoverd setup` chooses."""
+
 ITERATIONS = 4096
 MOST_ITERATIONS = 10_000_000
 """The highest SCRAM iteration count for which a password is checked. More would take too long."""

@@ -651,3 +651,8 @@ class Configuration(Section):
     clusters: Annotated[dict[Name, Cluster], Field(min_length=1)]
     """The clusters to monitor, by name."""
     daemon: Daemon = Daemon()
+    templated: list[Literal["config.yaml", "pg_hba.conf"]] = []
+    """The files that your templates own, and that failoverd never edits (docs/templates.md).
+
+    `config.yaml` stands for this file, whatever its name.
+    """

@@ -16,6 +16,7 @@ from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, name_of
 from failoverd.observability.node_table import job_state
+from failoverd.survey.owners import with_owners
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +74,7 @@ class ConfigurationFile:
             if stamp != self._read[0]:
                 self._read = (stamp, await asyncio.to_thread(self._load))
         on_disk, changed = self._read[1], f"{self._path} has changes that are not in effect yet"
+        own = with_owners(own, on_disk or self._in_force, cluster)
         if on_disk is None:
             invalid = f"{self._path} is now invalid: failoverd would fail to restart"
             return replace(own, not_in_force=invalid, reload=f"failoverd -c {self._path} check")

@@ -103,7 +103,8 @@ announces_shutdown() {
 	(
 		name_real_unit
 		name_watcher_unit
-		[ -s "/etc/systemd/system/failoverd-shutdown-${WATCHER_NAME#failoverd-watcher-}" ]
+		name=failoverd-shutdown-${WATCHER_NAME#failoverd-watcher-}
+		[ -s "/etc/systemd/system/$name" ] && [ -s "/etc/systemd/system/session-.scope.d/$name.conf" ]
 	)
 }
 

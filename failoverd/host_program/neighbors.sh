@@ -44,10 +44,27 @@ say_responder() {
 	say own_addresses "$(timeout -k 1 2 ip -o addr show 2>/dev/null | sed -n 's,.* inet6* \([^ /]*\).*,\1,p' | tr '\n' ' ')"
 }
 
+# Report a missing part of a responder that setup has installed, as the comment of its user shows.
+say_missing_responder_part() {
+	grep -qs '^failoverd_health:.*:failoverd health checks:' /etc/passwd || return 0
+	service_file=/etc/systemd/system/failoverd-health@.service
+	[ -e "$service_file" ] || service_file=/etc/systemd/system/failoverd-health.service
+	programs=$(sed -n '/^ExecStart=/{s,^[^/]*,,;s/\([^ ]*\) --serve/\1 \1.py/;p;}' "$service_file" 2>/dev/null)
+	responder_state=$(sed -n 's,^standby_file=\(.*\)/standby$,\1,p' "${programs%% *}" 2>/dev/null)
+	boot_link=$(! is_unit_active failoverd-health.socket || echo /etc/systemd/system/sockets.target.wants/failoverd-health.socket)
+	for part in /etc/systemd/system/failoverd-health.socket "$service_file" /etc/failoverd-health/pgpass $programs $responder_state $boot_link; do
+		case $part in /*) [ -e "$part" ] || { say responder_lacks "$part" && return; } ;; esac
+	done
+	[ "$(echo "select coalesce((select auth_method in ('peer', 'trust', 'scram-sha-256', 'md5', 'password')
+		from pg_hba_file_rules where type = 'local' and database && '{all,postgres}' and user_name && '{all,failoverd_health}'
+		limit 1), false)" | sql 2 2>/dev/null)" != f ] || say responder_lacks "its local rule in pg_hba.conf"
+}
+
 say_neighbors() {
 	say_needrestart ''
 	say_firewalld
 	say_responder
+	say_missing_responder_part
 }
 
 # say_networkd ROOT: report the file by which systemd-networkd manages FD_interface, and the value of

@@ -23,6 +23,7 @@ from failoverd.setup.addresses import with_measured_addresses
 from failoverd.setup.config_edit import ConfigEdit, read_configuration
 from failoverd.setup.findings import Found, Member, free_name, is_name, known_addresses
 from failoverd.setup.hosts import SetupError, Shell
+from failoverd.setup.missing_lines import CONFIG
 from failoverd.setup.new_standby import future_member, move_aside_steps, prepare_step
 from failoverd.setup.plan import (
     host_keys_step,
@@ -198,7 +199,8 @@ def _adopt(addition: _Addition, standby: Member) -> None:
         )
     *members, standby = with_measured_addresses([*addition.members, standby])
     edit = _plan_config_edit(addition, standby, with_paths=False)
-    plan = _access_steps(addition, edit.cluster, [*members, standby])
+    plan = [*edit.templates.host_steps([*members, standby])]
+    plan += _access_steps(addition, edit.cluster, [*members, standby])
     plan += _health_steps(addition, edit.cluster, [*members, standby])
     pending = what_is_left(plan, addition.shells)
     slots = [*slot_steps([members[0], standby])] if edit.cluster.keeper is not None else []
@@ -245,9 +247,10 @@ def _create(addition: _Addition) -> None:
     needs, empty = _check_host(addition)
     future = future_member(name, needs, empty)
     members = with_measured_addresses(addition.members, newcomer=future)
-    edit = _plan_config_edit(addition, future, with_paths=True)
+    edit = _plan_config_edit(addition, future, with_paths=_needs_paths(addition, future))
     move_aside = move_aside_steps(future, empty)
     plan = [s for s in _access_steps(addition, edit.cluster, members) if not s.kind.is_sql]
+    plan += edit.templates.host_steps(members)
     own, others = ([s for s in plan if (s.node == name) is is_own] for is_own in (True, False))
     # The new node inherits these changes through the base backup. They are only recorded here, so
     # that they can be undone.
@@ -261,7 +264,7 @@ def _create(addition: _Addition) -> None:
     others += [step for step in health if step.node != name]
     pending = [
         *move_aside,
-        prepare_step(future, needs, empty),
+        prepare_step(future, edit.templates.without_own_files(needs, future), empty),
         *(step for step in own if step not in inherited),
         *what_is_left(others, addition.shells),
     ]
@@ -288,6 +291,17 @@ def _create(addition: _Addition) -> None:
             _gate_steps(addition, edit.cluster, future), addition.shells
         )
         _remind_of_start_script(addition, edit.cluster, future)
+
+
+def _needs_paths(addition: _Addition, future: Member) -> bool:
+    """Return whether a new standby's entry must name its directories.
+
+    A template need not, if the daemon can read them from the installed host program.
+    """
+    configuration, name = addition.session.configuration, addition.name
+    cluster = configuration.cluster
+    ssh = node_settings(cluster, name).ssh if name in cluster.nodes else cluster.ssh
+    return CONFIG not in configuration.templates.files or ssh.user != future.server.owner
 
 
 def _refuse_unless_daemon_copies(session: Session) -> None:
@@ -501,6 +515,7 @@ def _access_steps(addition: _Addition, cluster: Cluster, members: Sequence[Membe
         if (has_scram if step.kind is Kind.ACCESS_RULES else step.node == new.name)
         or step.kind.is_sql
     ]
+    plan = session.configuration.templates.unmet(plan, cluster, members)
     host_keys = host_keys_step(str(ssh.host_keys), [new])
     return [*_with_earlier_rules(addition, plan), *_gate_steps(addition, cluster, new), host_keys]
 
@@ -541,4 +556,5 @@ def _health_steps(addition: _Addition, cluster: Cluster, members: Sequence[Membe
     session, gates = addition.session, start_gates(with_found(cluster, members), members)
     plan = balancer.health_steps(gates, session.local, session.configuration.file)
     own = [s for s in plan if s.node == addition.name or s.kind is Kind.ACCESS_RULES]
+    own = session.configuration.templates.unmet(own, cluster, members)
     return list(_with_earlier_rules(addition, own))

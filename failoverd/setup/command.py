@@ -48,6 +48,7 @@ from failoverd.setup.findings import (
 from failoverd.setup.hosts import Logins, SetupError, Shell, in_parallel, logged_in, this_machine
 from failoverd.setup.installed import installed_on, live_daemons
 from failoverd.setup.major_upgrade import finish_upgrade, is_upgrading
+from failoverd.setup.missing_lines import CONFIG, HBA
 from failoverd.setup.other_tools import TOOLS, ImportedNode, hand_over, host_at, read_other
 from failoverd.setup.plan import (
     MONITORING,
@@ -65,7 +66,11 @@ from failoverd.setup.plan import (
 from failoverd.setup.plan_text import NO_INTERRUPTION, hosts_of
 from failoverd.setup.record import Record, Unfinished, read_file
 from failoverd.setup.record_scope import scope_of
-from failoverd.setup.reinstall import reinstall_safeguards, update_survivors
+from failoverd.setup.reinstall import (
+    reinstall_safeguards,
+    update_survivors,
+    with_recorded_safeguards,
+)
 from failoverd.setup.replacement import (
     Replacement,
     other_monitors,
@@ -80,6 +85,7 @@ from failoverd.setup.session import DaemonLink, open_session
 from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
 from failoverd.setup.synchronous import possible_receivers
+from failoverd.setup.templates import Templates
 from failoverd.setup.yaml_edit import with_additions, without
 from failoverd.text import listed, they
 
@@ -118,6 +124,8 @@ class Wanted:
     """The port for load balancer health checks on each database host, if one was given."""
     keeper: bool | None = None
     """Whether to add the keeper, or None if no flag was given."""
+    templated: Sequence[str] = ()
+    """The files that templates own: those of `--templated`, and later all that are known."""
     is_second_pass: bool = False
     """Whether this run has already shown the hosts, and now only offers the keeper."""
     unanswered: list[str] = field(default_factory=list)
@@ -130,6 +138,10 @@ class Wanted:
     @property
     def health_file(self) -> Path:
         return balancer.password_file(self.file)
+
+    @property
+    def templates(self) -> Templates:
+        return Templates(self.templated, self.file)
 
     @property
     def has_balancer(self) -> bool:
@@ -155,8 +167,8 @@ class Draft:
     name: str
     cluster: Cluster
     exists: bool
-    new_nodes: int = 0
-    """How many nodes are added after the setup."""
+    newcomers: Sequence[Found] = ()
+    """The hosts that are added after the setup."""
     keeper_settings: tuple[str, ...] = ()
     """The settings that `text` has gained for the keeper."""
     stored: str = ""
@@ -175,6 +187,10 @@ class Draft:
             self, text=offer.text, cluster=offer.cluster, keeper_settings=offer.settings,
             stored=self.text,
         )  # fmt: skip
+
+    @property
+    def unconfigured(self) -> list[Found]:
+        return [host for host in self.newcomers if not _configured_name(host, self.cluster)]
 
     @property
     def is_held_back(self) -> bool:
@@ -201,7 +217,7 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: AddHost, daemon:
     The callback `confirm` shows the plan and exits the program if the operator declines.
     Raises SetupError with a hint for the operator.
     """
-    existing = _existing_cluster(wanted)
+    existing, wanted = _existing_cluster(wanted)
     imported = [read_other(file.read_text(errors="replace"), str(file)) for file in wanted.before]
     name = existing[0] if existing else wanted.cluster or "main"
     daemon.select(name)
@@ -216,9 +232,10 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: AddHost, daemon:
     checks: Mapping[str, balancer_text.Check] = {}
     asks_for_keeper_later, has_balancer_option = False, wanted.has_balancer
     with logged_in() as logins:
-        servers, to_add, imported = _discover_members(
+        servers, newcomers, imported = _discover_members(
             wanted, existing, imported, logins, record, confirm
         )
+        to_add = [host.target for host in newcomers]
         if to_add and existing is None:
             wanted.say(
                 f"{they(to_add, 'runs', 'run')} no server of this cluster."
@@ -226,16 +243,17 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: AddHost, daemon:
             )
         if servers:
             refuse(servers, record.has_made)
+            wanted = wanted if existing else _with_templates(wanted, servers)
             # Only the option itself overrides the mode in an existing file.
             is_managed = bool(_other_managers(servers))
             activates = wanted.applications == "balancer" and not is_managed
             wanted = _with_applications(
                 wanted, servers[0], may_ask=not (existing or imported or is_managed)
             )
-            draft = _draft(wanted, existing, imported, servers, grows=bool(to_add))
+            draft = _draft(wanted, existing, imported, servers, newcomers)
             is_complete = len(servers) == len(draft.cluster.nodes)
             draft = replace(
-                draft, new_nodes=len(to_add), imported=imported,
+                draft, newcomers=newcomers, imported=imported,
                 drops_mode=activates and is_complete and draft.is_held_back,
             )  # fmt: skip
             draft = _with_requested_keeper(wanted, draft, servers, record.local)
@@ -352,11 +370,11 @@ def _set_up_servers(
 
     Return the draft with the offers that the operator has accepted.
     """
-    local = record.local
+    local, templates = record.local, wanted.templates
     cluster = with_found(draft.cluster, servers)
     secrets = _secrets(cluster, local, servers)
     replacement = _replacement(wanted, cluster, local, servers, secrets)
-    servers = replacement.without_passwords(servers)
+    servers = with_recorded_safeguards(replacement.without_passwords(servers), record)
     if servers[0].host.health_address and (replacement.roles or wanted.health_file.exists()):
         wanted = replace(wanted, applications="balancer")
     gates = start_gates(cluster, servers) if _should_gate(wanted, draft, servers) else []
@@ -366,7 +384,8 @@ def _set_up_servers(
     def steps_for(draft: Draft) -> tuple[list[Step], list[Step], list[Step]]:
         needed = [*_plan(with_found(draft.cluster, servers), local, servers, secrets), *extras]
         needed += standby_slots.slot_steps(servers) if _sets_up_keeper(wanted, draft) else []
-        needed = replacement.added_to(needed, secrets.public_key)
+        needed = templates.unmet(needed, draft.cluster, servers, draft.newcomers)
+        needed = templates.around(replacement.added_to(needed, secrets.public_key), servers)
         if len(servers) < len(cluster.nodes):
             needed = [with_recorded_rules(step, record.rules_on(step.node)) for step in needed]
         return _sorted_out(wanted, needed, shells)
@@ -375,10 +394,13 @@ def _set_up_servers(
     final = _final_steps(
         draft, local, pending, recovers=bool(wanted.auto_recovery), starts=not by_hand
     )
-    plan = ConfirmedPlan(confirm, record, verbose=wanted.verbose)
+    plan = ConfirmedPlan(confirm, record, verbose=wanted.verbose, templates=templates)
     if pending or final:
-        effect = [*_effect(draft, servers, pending), *_gate_cost(pending)]
-        plan.propose([*pending, *final], shells, effect=effect, after=list(replacement.notice))
+        plan.propose(
+            [*pending, *final], shells, after=list(replacement.notice),
+            effect=[*_effect(draft, servers, pending), *_gate_cost(pending)],
+            obsolete=templates.obsolete_rules(cluster, servers, replacement.addresses),
+        )  # fmt: skip
     plan.confirm = functools.partial(_confirm_addition, wanted)
     # The questions about automatic recovery and the keeper come last, so that scripts which pipe
     # answers to the earlier questions keep working.
@@ -449,6 +471,7 @@ def _sorted_out(
         step
         for step in pending
         if step.node and (wanted.to_print or (step.needs_root and shells[step.node].user != "root"))
+        if not wanted.templates.owns(step)
     ]
     done = [step for step in plan if step.node and step not in pending]
     return done, [step for step in pending if step not in by_hand], by_hand
@@ -463,15 +486,26 @@ def _to_paste(by_hand: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[
         yield f"\n# On {step.node}, as {user}: {title}\n{step.to_paste}"
 
 
-def _existing_cluster(wanted: Wanted) -> Existing | None:
-    """Return the selected cluster from the configuration file, or None without a file.
+def _existing_cluster(wanted: Wanted) -> tuple[Existing | None, Wanted]:
+    """Return the selected cluster, or None without a file, and the options with its `templated`.
 
     Raises SetupError if the file is invalid or the selection is ambiguous.
     """
     if not wanted.file.exists():
-        return None
+        return None, wanted
     configuration = read_configuration(wanted.file, wanted.cluster)
-    return configuration.name, configuration.cluster
+    configuration.templates.require(wanted.templated)
+    wanted = replace(wanted, templated=configuration.templates.files)
+    return (configuration.name, configuration.cluster), wanted
+
+
+def _with_templates(wanted: Wanted, servers: Sequence[Member]) -> Wanted:
+    """Complete the options for a new configuration, which may replace that of a lost monitor."""
+    inherited = [HBA] * any(member.host.has_templated_rules for member in servers)
+    wanted = replace(wanted, templated=sorted({*wanted.templated, *inherited}))
+    # The file is printed before the question about automatic recovery would be asked.
+    is_default = CONFIG in wanted.templated and wanted.auto_recovery is None
+    return replace(wanted, auto_recovery=True) if is_default else wanted
 
 
 class _Inspection:
@@ -515,7 +549,7 @@ def _discover_members(
     logins: Logins,
     record: Record,
     confirm: Callable[[str], None],
-) -> tuple[tuple[Member, ...], list[str], list[ImportedNode]]:
+) -> tuple[tuple[Member, ...], list[Found], list[ImportedNode]]:
     """Inspect the listed hosts, and offer to add cluster members that were not listed.
 
     Return the servers to set up, and the hosts that `failoverd add` must handle: those without a
@@ -538,10 +572,10 @@ def _discover_members(
     hosts += [node.host for node in imported]
     while True:
         inspected = inspection.add(hosts)
-        to_add = _hosts_to_add(inspected, existing, record) if not imported else []
+        to_add = _hosts_to_add(wanted, inspected, existing, record) if not imported else []
         known = [host for host in inspected if host not in to_add]
         if not known or (existing and _reinstalled(wanted, existing[1], known, record, confirm)):
-            return (), [host.target for host in to_add], imported
+            return (), to_add, imported
         chosen = choose_servers(known, wanted.data_dir, wanted.port)
         servers = with_measured_addresses(members(_without_witnesses(wanted, imported, chosen)))
         if existing is not None:
@@ -556,7 +590,7 @@ def _discover_members(
         if unlisted := _ask_for_unlisted_hosts(wanted, servers, to_add, existing):
             hosts += unlisted
         elif servers[0].is_primary:
-            return servers, [host.target for host in to_add], imported
+            return servers, to_add, imported
         else:
             seen = listed(f"{member.name} (standby)" for member in servers)
             raise SetupError(f"name the host of the primary too; setup found only {seen}")
@@ -581,16 +615,22 @@ def _reinstalled(
     return bool(done)
 
 
-def _hosts_to_add(hosts: Sequence[Found], existing: Existing | None, record: Record) -> list[Found]:
+def _hosts_to_add(
+    wanted: Wanted, hosts: Sequence[Found], existing: Existing | None, record: Record
+) -> list[Found]:
     """Return the hosts on which `failoverd add` must create or adopt a standby."""
     if existing is None:
         return without_server(hosts)
     name, cluster = existing
     unfinished = Unfinished(record.local, record.folder, name)
+    # A template lists a node before it is built. It is new if no setup has been on its host.
+    empty = [h for h in without_server(hosts) if CONFIG in wanted.templated and not h.watched]
     return [
         host
         for host in hosts
-        if not (node := _configured_name(host, cluster)) or "add" in unfinished.of(node)
+        if not (node := _configured_name(host, cluster))
+        or "add" in unfinished.of(node)
+        or (host in empty and not record.on_host_of(node))
     ]
 
 
@@ -671,15 +711,15 @@ def _draft(
     existing: Existing | None,
     imported: Sequence[ImportedNode],
     servers: Sequence[Member],
-    *,
-    grows: bool,
+    newcomers: Sequence[Found],
 ) -> Draft:
     """Return the existing configuration, or generate a new one for the servers.
 
-    `grows` is true if further nodes will be added after the setup.
+    `newcomers` are the hosts that will be added after the setup.
     """
     if existing is not None:
-        return Draft(wanted.file, wanted.file.read_bytes().decode(), *existing, exists=True)
+        text = read_configuration(wanted.file, existing[0]).before
+        return Draft(wanted.file, text, *existing, exists=True)
     name, folder = wanted.cluster or "main", str(wanted.file.parent)
     tools = dict.fromkeys([*(node.tool for node in imported), *_other_managers(servers)])
     for tool in tools:
@@ -688,7 +728,7 @@ def _draft(
     if not observe and wanted.applications not in ("direct", "balancer"):
         # Use manual mode if a standby is still to be added, because the daemon cannot create one in
         # observe mode.
-        manual = grows or len(servers) == 1
+        manual = bool(newcomers) or len(servers) == 1
         observe, mode = not manual, "manual" if manual else "observe"
         wanted.say(
             f"failoverd will {'fail over only on your command' if manual else 'only observe'} until"
@@ -698,6 +738,7 @@ def _draft(
     for note in tls_notes(servers):
         wanted.say(note)
     text = configuration_text(servers, folder, name, observe=observe, manual=manual)
+    text = wanted.templates.completed(text, name, newcomers)
     return Draft(wanted.file, text, name, cluster_of(text), exists=False)
 
 
@@ -711,8 +752,10 @@ def _should_gate(wanted: Wanted, draft: Draft, servers: Sequence[Member]) -> boo
     if wanted.start_gate is not None:
         return wanted.start_gate
     is_in_use = any(member.host.has_start_gate for member in servers)
+    is_first = CONFIG in wanted.templated and not any(member.host.watched for member in servers)
     if (
         is_in_use
+        or is_first
         or wanted.auto_recovery
         or wanted.has_balancer
         or not (draft.exists and wanted.yes)
@@ -779,7 +822,7 @@ def _with_requested_keeper(
 
 
 def _offers_keeper(wanted: Wanted, draft: Draft) -> bool:
-    is_pair = len(draft.cluster.nodes) + draft.new_nodes == 2
+    is_pair = len(draft.cluster.nodes) + len(draft.unconfigured) == 2
     # At a terminal the question stays, because a script's later answers would shift.
     is_repair = draft.exists and wanted.start_gate and not wanted.asks
     return is_pair and draft.cluster.keeper is None and wanted.keeper is None and not is_repair
@@ -936,7 +979,7 @@ def _replacement(
     while another is down. It therefore revokes only what the operator agrees to at the terminal.
     """
     hosts = in_parallel(installed_on, servers)
-    if not any(host.rule_blocks for host in hosts):
+    if not any(host.rule_blocks or host.member.host.has_templated_rules for host in hosts):
         return Replacement()  # Any roles were made by hand, so their passwords are not setup's.
     passwords = {
         cluster.sql.user: secrets.password, cluster.replication.user: secrets.replication_password,

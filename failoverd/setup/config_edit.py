@@ -9,11 +9,15 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from failoverd.config.document import ConfigurationErrors, Place
+import yaml
+
+from failoverd.config.document import ConfigurationErrors, Place, read
 from failoverd.config.load import load
 from failoverd.config.models import Cluster, Configuration
 from failoverd.setup.hosts import SetupError
+from failoverd.setup.missing_lines import CONFIG
 from failoverd.setup.steps import Step, edited_file
+from failoverd.setup.templates import NO_TEMPLATES, Templates
 from failoverd.setup.yaml_edit import flow, with_additions, with_value, without
 
 _DRAFT = re.compile(r"\S*/failoverd-draft-\w+\.yaml")
@@ -31,6 +35,7 @@ class ConfigEdit:
     """The cluster's settings after the edit."""
     subject: str = ""
     """A description of the edit, for the plan."""
+    templates: Templates = NO_TEMPLATES
 
     def with_node(self, node: str, keys: Mapping[str, Any]) -> ConfigEdit:
         """Plan to add these keys to a node's entry, which may be new. Raises SetupError."""
@@ -92,14 +97,17 @@ def read_configuration(file: Path, wanted: str | None) -> ConfigEdit:
     if text is None:
         raise SetupError(f"there is no {file} yet. To create it: failoverd setup HOST...")
     try:
-        clusters = load(file, check_files=False).clusters
+        configuration = load(file, check_files=False)
     except ConfigurationErrors as errors:
         raise SetupError(f"{errors}\nFix the file, or move it away, then try again.") from None
+    clusters, templates = configuration.clusters, Templates(configuration.templated, file)
+    if CONFIG in templates.files:  # It is only compared, so its anchors need not prevent an edit.
+        text = yaml.safe_dump(read(file).data, sort_keys=False)
     names = [name for name in clusters if wanted in (None, name)]
     if len(names) != 1:
         choices = ", ".join(clusters)
         raise SetupError(f"{file} has these clusters: {choices}. Choose one: --cluster NAME")
-    return ConfigEdit(file, names[0], text, text, clusters[names[0]])
+    return ConfigEdit(file, names[0], text, text, clusters[names[0]], templates=templates)
 
 
 def _keys_naming(cluster: Cluster, node: str) -> Iterator[Place]:

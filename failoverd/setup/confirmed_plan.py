@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 import click
 
 from failoverd.setup.hosts import Shell
+from failoverd.setup.missing_lines import Lines
 from failoverd.setup.plan_text import (
     describe_plan,
     describe_removals,
@@ -23,6 +24,7 @@ from failoverd.setup.record import Record
 from failoverd.setup.record_entry import Entry
 from failoverd.setup.run_steps import carry_out, carry_out_together
 from failoverd.setup.steps import Step
+from failoverd.setup.templates import NO_TEMPLATES, Templates
 from failoverd.setup.undo_steps import Result, Undone, label, undo_entry
 
 
@@ -30,14 +32,19 @@ class ConfirmedPlan:
     """The changes to which the operator has agreed, and the means of making them."""
 
     def __init__(
-        self, confirm: Callable[[str], None], record: Record, *, verbose: bool = True
+        self,
+        confirm: Callable[[str], None],
+        record: Record,
+        *,
+        verbose: bool = True,
+        templates: Templates = NO_TEMPLATES,
     ) -> None:
         self.confirm = confirm
         """A callback that shows a text, and does not return if the operator declines."""
-        self._record, self._verbose = record, verbose
+        self._record, self._verbose, self._templates = record, verbose, templates
         self._listed: set[tuple[str, ...]] = set()
 
-    def propose(
+    def propose(  # noqa: PLR0913
         self,
         steps: Sequence[Step],
         shells: Mapping[str, Shell],
@@ -47,13 +54,17 @@ class ConfirmedPlan:
         to_undo: Sequence[Entry] = (),
         before: Sequence[str] = (),
         after: Sequence[str] = (),
+        obsolete: Sequence[Lines] = (),
     ) -> None:
         """Show the changes that have not been listed yet, and have the operator confirm them.
 
         Raises SetupError if one of `steps` could not succeed. The steps in `later` cannot be
         checked yet. `before` and `after` are lines about what the daemon does, or what is skipped.
-        `effect` opens the plan, and says what applications will notice.
+        `effect` opens the plan, and says what applications will notice. `obsolete` is what a
+        template no longer needs.
         """
+        self._templates.refuse_edits([*steps, *later], obsolete)
+        after = [*after, *map(str, obsolete)]
         if any(step.reversible for step in steps):
             steps = [*steps, self._record.step]
         new = [step for step in (*steps, *later) if _key(step) not in self._listed]

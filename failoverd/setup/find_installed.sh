@@ -9,7 +9,7 @@ say owner "$owner"
 say home "$home"
 
 for file in /usr/local/libexec /opt/failoverd "$home"; do
-	for name in host start-gate health; do
+	for name in host start-gate health templated; do
 		[ ! -f "$file/failoverd-$name" ] || say "$name" "$(sha256sum "$file/failoverd-$name")"
 	done
 	sed -n 's/^PINNED_//p' "$file/failoverd-host" 2>/dev/null | say_lines pinned

@@ -66,6 +66,8 @@ class Found:
     """Other failover managers that run on the host."""
     has_systemd: bool = False
     has_start_gate: bool = False
+    has_templated_rules: bool = False
+    """Whether an earlier setup has noted that a template owns pg_hba.conf."""
     sets_odd_limits: bool = False
     """Whether the installed script marks its `max_slot_wal_keep_size` only by an odd number."""
     lacks_sudo: bool = False
@@ -101,7 +103,7 @@ class Found:
 _HOST_FIELDS = (
     "host_name", "program", "watched", "host_key", "manager", "addresses", "has_systemd",
     "has_start_gate", "lacks_sudo", "refuses_ed25519", "health_address", "sets_odd_limits",
-    "python",
+    "python", "has_templated_rules",
 )  # fmt: skip
 _PUBLIC_KEY = re.compile(r"\S+ (?=\S)(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}[A-Za-z0-9+/=]=)?")
 
@@ -139,6 +141,7 @@ def _host(shell: Shell, text: str) -> Found:
         lacks_sudo=bool(values["lacks_sudo"]), refuses_ed25519=bool(values["refuses_ed25519"]),
         health_address="".join(values["health_address"][:1]),
         sets_odd_limits=bool(values["sets_odd_limits"]), python="".join(values["python"][:1]),
+        has_templated_rules=bool(values["has_templated_rules"]),
     )  # fmt: skip
 
 

@@ -28,6 +28,7 @@ select json_build_object(
   'in_recovery', pg_is_in_recovery(),
   'version', current_setting('server_version_num')::int,
   'hba_file', current_setting('hba_file'),
+  'ssl', current_setting('ssl')::bool,
   'keeps_wal', current_setting('wal_keep_size') <> '0' or current_setting('restore_command') <> '',
   'own_name', coalesce((select substring(setting from 'application_name *= *''?([^ '']+)')
                           from pg_settings where name = 'primary_conninfo'), ''),
@@ -152,6 +153,7 @@ say watched "$(sed -n 's/^PINNED_data_dir=//p' "$program" 2>/dev/null)"
 [ ! -r "$program" ] || grep -q LIMIT_RECORD "$program" || say sets_odd_limits yes
 for folder in /usr/local/libexec "${program%/*}"; do
 	[ ! -e "$folder/failoverd-start-gate" ] || say has_start_gate yes
+	[ ! -e "$folder/failoverd-templated" ] || say has_templated_rules yes
 done
 [ ! -d /run/systemd/system ] || say has_systemd yes
 say health_address "$(sed -n '/^ListenStream=\(.*:\)\{0,1\}[0-9]\{1,5\}$/{s/^[^=]*=//p;q;}' /etc/systemd/system/failoverd-health.socket 2>/dev/null)"

@@ -22,6 +22,7 @@ from failoverd.setup.plan import MONITORING, REPLICATION
 from failoverd.setup.run_steps import look_at
 from failoverd.setup.start_gate import StartGate
 from failoverd.setup.steps import Step
+from failoverd.setup.templates import marker_step
 
 ROLES = (health_responder.ACCOUNT, REPLICATION, MONITORING)
 """The roles that setup names itself. A role with any other name may have other users."""
@@ -78,6 +79,8 @@ class Installed:
     @property
     def rule_blocks(self) -> list[Step]:
         """Return a step for each block of rules that setup has written to pg_hba.conf."""
+        if self.member.host.has_templated_rules:
+            return []  # The template may have been made from such a file.
         return [
             steps.access_rules(self.member, rules, name, self.value("hba_file"))
             for name, lines in _BLOCK.findall("\n".join(self.facts.get("hba", ())))
@@ -127,6 +130,7 @@ class Installed:
     def _files(self) -> Iterator[Step]:
         if "sudoers" in self.facts:
             yield steps.sudo_rules(self.member, self.value("sudoers") or self.member.server.unit)
+        yield from (marker_step(self.member, path) for path, _ in self._programs("templated"))
         for path, checksum in self._programs("host"):
             member = replace(self.member, host=replace(self.member.host, program=path))
             step = steps.host_program(member, "")

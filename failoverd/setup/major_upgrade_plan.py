@@ -150,7 +150,7 @@ def plan_upgrade(
             standbys.append(replace(member, server=running[node]))
         else:
             try:
-                future, steps = _plan_copy(member, needs, edit.cluster, is_prepared=is_settled)
+                future, steps = _plan_copy(member, needs, edit, is_prepared=is_settled)
             except SetupError as error:
                 problems[node] = error.args
             else:
@@ -206,22 +206,23 @@ def _running_upgrades(primary: Member, hosts: Mapping[str, Found]) -> dict[str, 
 
 
 def _plan_copy(
-    old: Member, needs: requirements.Requirements, cluster: Cluster, *, is_prepared: bool
+    old: Member, needs: requirements.Requirements, edit: ConfigEdit, *, is_prepared: bool
 ) -> tuple[Member, list[Step]]:
     """Return a future standby and its first steps. Raises SetupError with each problem."""
-    empty = _inspect_standby(old.host, old.server, needs, cluster)
+    empty = _inspect_standby(old.host, old.server, needs, edit.cluster)
     future = future_member(old.name, needs, empty)
     if is_prepared:
         return future, []
     problems = requirements.problems(needs, empty, is_resumed=True)
     override = f"To accept that: failoverd add {shell_word(old.name)} --allow-other-collation"
     problems += [f"{text} {override}" for text in requirements.collation_differences(needs, empty)]
-    if not cluster.replication.user:
+    if not edit.cluster.replication.user:
         problems.append("No replication role is configured, so create and start the standby.")
     if problems:
         raise SetupError(*problems)
     summary = f"a new standby with the settings of {needs.source.name}"
-    directories = prepare_step(future, needs, empty).routine(summary)
+    copied = edit.templates.without_own_files(needs, future)
+    directories = prepare_step(future, copied, empty).routine(summary)
     return future, [*move_aside_steps(future, empty), directories]
 
 
@@ -265,9 +266,10 @@ def _installation_steps(
     if gates and primary.host.health_address:
         plan += balancer.health_steps(gates, session.local, session.configuration.file)
     has_scram = not (cluster.sql.sslcert or cluster.replication.sslcert)
-    for step in plan:
-        if has_scram or step.kind is not Kind.ACCESS_RULES:
-            yield with_recorded_rules(step, session.record.rules_on(step.node))
+    plan = [step for step in plan if has_scram or step.kind is not Kind.ACCESS_RULES]
+    templates = session.configuration.templates
+    for step in (*templates.host_steps(members), *templates.unmet(plan, cluster, members)):
+        yield with_recorded_rules(step, session.record.rules_on(step.node))
 
 
 def _version_steps(cluster: Cluster, primary: Member) -> Iterator[Step]:

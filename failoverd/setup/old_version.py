@@ -29,7 +29,8 @@ def find_old_server(
     installed = find_on(host, name, {**detected, **{k: str(getattr(postgres, k)) for k in keys}})
     server = installed.member.server
     debian_unit = server.debian_cluster and f"postgresql@{server.debian_cluster.replace('/', '-')}"
-    unit = postgres.service or installed.value("sudoers") or installed.value("gate_unit")
+    # A template may already have put the new unit into the configuration.
+    unit = installed.value("sudoers") or installed.value("gate_unit") or postgres.service
     unit = (unit or server.unit or debian_unit) if host.has_systemd else ""
     return replace(server, unit=unit.removesuffix(".service"))
 

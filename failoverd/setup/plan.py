@@ -13,7 +13,13 @@ import yaml
 from pydantic import ValidationError
 
 from failoverd.config.conninfo import NotUnderstood, parse_conninfo
-from failoverd.config.grants import NEWEST_MAJOR, OLDEST_MAJOR, has_password, verifier
+from failoverd.config.grants import (
+    NEWEST_MAJOR,
+    OLDEST_MAJOR,
+    REPLICATION_ROLE,
+    has_password,
+    verifier,
+)
 from failoverd.config.models import Cluster, Configuration, Node, Postgres
 from failoverd.config.policy import USUAL_PASSWORD_FILE, node_settings, with_installations
 from failoverd.config.section import Ssh
@@ -34,7 +40,7 @@ from failoverd.text import hba_rule, visible
 
 USUAL_FOLDER = str(USUAL_PASSWORD_FILE.parent)
 """The directory in which the SSH key, password and known_hosts are found by default."""
-MONITORING, REPLICATION = "failoverd", "failoverd_replication"
+MONITORING, REPLICATION = "failoverd", REPLICATION_ROLE
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 from failoverd.config.models import Cluster
 from failoverd.setup.confirmed_plan import ConfirmedPlan
@@ -44,6 +45,22 @@ def update_survivors(session: Session) -> Sequence[Step]:
     if any(isinstance(member, Member) and member.is_primary for member in servers):
         return []
     return reinstall_safeguards(cluster, hosts, session.record, session.plan)
+
+
+def with_recorded_safeguards(members: Sequence[Member], record: Record) -> list[Member]:
+    """Return the members as if they still had the start gate and responder that setup installed."""
+
+    def as_recorded(member: Member) -> Member:
+        recorded = {entry.kind: entry.arguments for entry in record.on_host_of(member.name)}
+        address = recorded.get(Kind.HEALTH_RESPONDER, {}).get("address", "")
+        host = replace(
+            member.host,
+            has_start_gate=member.host.has_start_gate or Kind.START_GATE in recorded,
+            health_address=member.host.health_address or address,
+        )
+        return replace(member, host=host)
+
+    return list(map(as_recorded, members))
 
 
 def _steps(cluster: Cluster, node: str, host: Found, record: Record) -> list[Step]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import filterfalse
 
 import click
 
@@ -63,6 +64,10 @@ class _Removal:
     """
 
     @property
+    def addresses(self) -> Sequence[str]:
+        return self.notes["addresses"]
+
+    @property
     def is_former_primary(self) -> bool:
         return bool(self.notes["fenced"])
 
@@ -82,6 +87,7 @@ class _Removal:
             entry
             for entry in reversed(self.session.record.on_host_of(self.name))
             if not (self.is_former_primary and entry.is_gate)
+            and not self.session.configuration.templates.owns(entry)
         ]
 
 
@@ -100,7 +106,7 @@ def remove_node(session: Session, name: str) -> int:
     refuse_if_strict_would_hang(cluster, primary, name, removal.notes["addresses"], usable)
     edit, shells = session.configuration.without_node(name), removal.shells
     release, stop = list(_release_steps(removal)), list(_stop_steps(removal))
-    cleanup = [*_slot_steps(removal), *_rule_steps(removal)]
+    cleanup = [*_slot_steps(removal), *filterfalse(edit.templates.owns, _rule_steps(removal))]
     cleanup += () if stop else _disconnect_steps(removal)
     plan = [*release, *stop, *cleanup, *edit.steps]
     host_keys = list(_host_key_steps(removal))
@@ -123,6 +129,7 @@ def remove_node(session: Session, name: str) -> int:
     session.plan.propose(
         [*plan, *host_keys], shells, to_undo=to_undo,
         effect=[_effect(removal, stops_server=bool(stop)), *_consequences(removal)], after=skipped,
+        obsolete=edit.templates.obsolete_rules(cluster, removal.members, removal.addresses),
     )  # fmt: skip
     session.unfinished.keep(name, removal.notes)
     _stop_relying_on_node(removal, release)

@@ -113,7 +113,7 @@ def open_session(
     record = Record(local, folder, scope_of(file, configuration.name))
     unfinished = Unfinished(local, folder, configuration.name)
     with logged_in() as logins:
-        plan = ConfirmedPlan(confirm, record, verbose=verbose)
+        plan = ConfirmedPlan(confirm, record, verbose=verbose, templates=configuration.templates)
         yield Session(configuration, local, record, unfinished, logins, daemon, plan)
 
 

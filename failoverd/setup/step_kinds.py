@@ -19,6 +19,7 @@ class Kind(enum.StrEnum):
     MOVE_ASIDE = "move_aside"
     NEW_STANDBY = "new_standby"
     OLD_VERSION = "old_version"
+    RELOAD = "reload"
     RETIRE = "retire"
     ROLE = "role"
     SERVICE = "service"

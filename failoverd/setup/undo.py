@@ -26,12 +26,14 @@ from failoverd.setup import balancer_text, keeper_service, steps
 from failoverd.setup.confirmed_plan import ConfirmedPlan
 from failoverd.setup.hosts import SetupError, Shell, logged_in, this_machine
 from failoverd.setup.installed import live_daemons
+from failoverd.setup.missing_lines import HBA
 from failoverd.setup.plan import REPLICATION
 from failoverd.setup.plan_text import NO_INTERRUPTION, hosts_by_text
 from failoverd.setup.record import Record
 from failoverd.setup.record_entry import Entry, entry_of
 from failoverd.setup.step_kinds import Kind
 from failoverd.setup.synchronous import SETTING, depends_on_keeper
+from failoverd.setup.templates import Templates
 from failoverd.setup.undo_steps import Result, Undone, label, undo_script
 from failoverd.setup.undo_survey import Survey, nodes_to_survey, survey_nodes
 from failoverd.text import listed, they
@@ -273,6 +275,9 @@ class _Undo:
         self._role = clusters[0].replication.user if clusters else REPLICATION
         self._password_files = {str(cluster.replication.password_file) for cluster in clusters}
         self._served = [cluster.health_checks for cluster in clusters if cluster.health_checks]
+        is_marked = any(host.member.host.has_templated_rules for host in survey.hosts.values())
+        templated = configuration.templated if configuration else []
+        self._templates = Templates([*templated, *[HBA] * is_marked], file)
         self._in_use = ""
         if users := survey.replicating_as(self._role):
             self._in_use = f"{they(users, 'replicates', 'replicate')} as {self._role}"
@@ -351,6 +356,8 @@ class _Undo:
 
     def reason_to_stay(self, entry: Entry) -> Undone | None:
         """Return the result for a change that must not or cannot be undone, and otherwise None."""
+        if self._templates.owns(entry):
+            return Undone(entry, Result.LEFT, "a template owns that file")
         target, shell = entry.target, self.shells[entry.target]
         path = "" if entry.node else entry.path
         is_role = entry.is_role and entry.arguments["role"] == self._role

@@ -22,6 +22,7 @@ def parse_neighbors(answer: HostAnswer) -> Neighbors:
         Needrestart(answer.field("needrestart")),
         has_firewalld=answer.field("firewalld") == "yes",
         responder=_responder(answer),
+        responder_lacks=answer.field("responder_lacks"),
     )
 
 

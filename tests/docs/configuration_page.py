@@ -33,8 +33,9 @@ ORDER = (
 
 def page() -> str:
     """Return the page, with one table per section."""
-    sections = schema()["$defs"]
-    return HEAD + "".join(line for name in ORDER for line in _section(name, sections[name]))
+    sections = {**schema()["$defs"], "Configuration": schema()}
+    names = ("Configuration", *ORDER)
+    return HEAD + "".join(line for name in names for line in _section(name, sections[name]))
 
 
 def _section(name: str, section: Any) -> Iterator[str]:
@@ -55,6 +56,7 @@ def linked(text: str) -> str:
 
 
 _KEY = {
+    "Configuration": "Top level",
     "Cluster": "clusters.NAME",
     "Node": "clusters.NAME.nodes.NODE",
     "Secret": "clusters.NAME.sql.password",

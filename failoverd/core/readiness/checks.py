@@ -27,6 +27,7 @@ from failoverd.core.readiness import unreplicated_checks as unreplicated
 from failoverd.core.readiness.comparison.difference import is_accepted
 from failoverd.core.readiness.concerns import acceptance_key, hazard
 from failoverd.core.readiness.fixes import here
+from failoverd.core.readiness.ownership import owners_fixes
 from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, Verdict, fails, not_known
 from failoverd.core.readiness.timeouts import with_timeouts
 
@@ -43,6 +44,7 @@ NAMES = tuple(row.judge.__name__ for row in ROWS)
 def run_checks(survey: Survey) -> tuple[Check, ...]:
     """Run every check that applies, in table order."""
     checks = tuple(check for row in ROWS for check in _results(row, survey))
+    checks = tuple(replace(check, fixes=owners_fixes(check.fixes, survey)) for check in checks)
     return tuple(_excuse(check, survey) for check in _downgrade(checks, survey))
 
 

@@ -19,6 +19,7 @@ from failoverd.core.readiness.comparison.difference import (
 )
 from failoverd.core.readiness.concerns import Concern
 from failoverd.core.readiness.fixes import alter_system, as_root, here
+from failoverd.core.readiness.ownership import owners_fixes
 from failoverd.core.readiness.survey import (
     Check,
     HostReadiness,
@@ -60,6 +61,7 @@ def differences_of(survey: Survey, node: NodeName) -> list[Difference]:
         *_extension_differences(survey, node),
         *(() if comparison is None else comparison.differences),
     ]
+    differences = [replace(item, fixes=owners_fixes(item.fixes, survey)) for item in differences]
     order = list(Consequence)
     return sorted(differences, key=lambda item: (order.index(item.consequence), not item.is_hazard))
 

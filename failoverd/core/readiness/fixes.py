@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 
 from failoverd.core.facts.cluster import NodeName
 from failoverd.text import shell_word
@@ -20,6 +20,10 @@ class Fix:
     user: str
     command: str
     note: str = ""
+    hba_rule: str = field(default="", compare=False)
+    """The rule that the command is to put into pg_hba.conf, if it edits that file."""
+    is_setups: bool = field(default=False, compare=False)
+    """Whether `failoverd setup` makes an equivalent change."""
 
     def __str__(self) -> str:
         """Format the fix for pasting into a shell, with any explanation as a comment."""
@@ -31,6 +35,17 @@ class Fix:
 def here(command: str, note: str = "") -> Fix:
     """Return a fix that applies to failoverd's own host or configuration, not a database host."""
     return Fix("", "", command, note)
+
+
+RESTORE = here("failoverd setup", "this restores everything that setup has installed")
+
+
+def of_setup(fix: Fix) -> Fix:
+    return replace(fix, is_setups=True)
+
+
+def for_rule(rule: str, fix: Fix) -> Fix:
+    return replace(fix, hba_rule=rule)
 
 
 def as_root(node: str, command: str, note: str = "") -> Fix:
@@ -80,7 +95,8 @@ def add_access_rule(node: str, rule: str) -> Fix:
     """Return a fix that puts a rule at the top of pg_hba.conf, because the first match wins."""
     script = shell_word("1i " + rule.replace("\\", "\\\\"))
     file = "\"$(psql -Atc 'show hba_file')\""
-    return as_postgres(node, f"sed -i --follow-symlinks {script} {file} && {psql(RELOAD)}")
+    command = f"sed -i --follow-symlinks {script} {file} && {psql(RELOAD)}"
+    return for_rule(rule, as_postgres(node, command))
 
 
 def allow_local_superuser(node: str, arguments: Mapping[str, str]) -> Fix:
@@ -90,11 +106,9 @@ def allow_local_superuser(node: str, arguments: Mapping[str, str]) -> Fix:
         folder = shell_word(f"/etc/postgresql/{arguments['debian_cluster']}")
     elif arguments.get("data_dir"):
         folder = shell_word(arguments["data_dir"])
-    return as_postgres(
-        node,
-        f"sed -i '1i local all postgres peer' {folder}/pg_hba.conf && {reload_server(arguments)}",
-        "also check postgres.socket_dir and postgres.superuser",
-    )
+    rule, note = "local all postgres peer", "also check postgres.socket_dir and postgres.superuser"
+    command = f"sed -i '1i {rule}' {folder}/pg_hba.conf && {reload_server(arguments)}"
+    return for_rule(rule, as_postgres(node, command, note))
 
 
 _PROGRAM_PATHS = "/usr/local/libexec/failoverd-host /opt/failoverd/failoverd-host ~/failoverd-host"
@@ -113,7 +127,8 @@ def authorize_key(node: str, user: str, public_key: str) -> Fix:
         " >> ~/.ssh/authorized_keys"
     )
     command = f"su {shell_word(user)} -s /bin/sh -c {shell_word(script)}"
-    return as_root(node, command, "or run failoverd setup, which also restricts the key by address")
+    note = "or run failoverd setup, which also restricts the key by address"
+    return of_setup(as_root(node, command, note))
 
 
 SYSTEMCTL_VERBS = ("start", "stop", "mask", "unmask", "disable", "enable")
@@ -130,7 +145,7 @@ def allow_systemctl(node: str, user: str, unit: str) -> Fix:
     escaped = shell_word(unit.replace("\\", "\\" * 4).replace(":", "\\:"))
     verbs = " ".join(SYSTEMCTL_VERBS)
     rules = f"for verb in {verbs}; do printf '%s %s %s\\n' {prefix} $verb {escaped}; done"
-    return _write_sudoers(node, rules, f"unit_{unit}")
+    return of_setup(_write_sudoers(node, rules, f"unit_{unit}"))
 
 
 def allow_become(node: str, user: str) -> Fix:

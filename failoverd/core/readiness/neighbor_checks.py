@@ -5,7 +5,7 @@ from __future__ import annotations
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.readiness.concerns import caution, hazard
 from failoverd.core.readiness.end_to_end import RedirectProblem
-from failoverd.core.readiness.fixes import as_root, here
+from failoverd.core.readiness.fixes import RESTORE, as_root, here
 from failoverd.core.readiness.neighbors import (
     KEEPING_STATIC_ADDRESSES,
     Needrestart,
@@ -74,6 +74,8 @@ def needrestart(survey: Survey, node: NodeName) -> Check | None:
 def responder(survey: Survey, node: NodeName) -> Check | None:
     """The responder for load balancers, if installed, answers a request from failoverd's host."""
     host, replies = survey.found.hosts.get(node), survey.found.responder_replies
+    if host is not None and (part := host.neighbors.responder_lacks):
+        return warns(UNSEEN_BY_BALANCER, f"the responder lacks {part}", RESTORE)
     if host is None or host.neighbors.responder is None or node not in replies:
         return None
     port = host.neighbors.responder.port

@@ -55,6 +55,8 @@ class Neighbors:
     has_firewalld: bool = False
     """Whether firewalld is running."""
     responder: Responder | None = None
+    responder_lacks: str = ""
+    """A part of an installed responder that has gone missing, or ""."""
 
 
 NO_NEIGHBORS = Neighbors()

@@ -17,7 +17,15 @@ from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.failover.loss_estimate import wal_loss
 from failoverd.core.readiness import decisions
 from failoverd.core.readiness.backup_checks import wal_consumers
-from failoverd.core.readiness.fixes import RELOAD, Fix, alter_system, as_postgres, here, psql
+from failoverd.core.readiness.fixes import (
+    RELOAD,
+    Fix,
+    alter_system,
+    as_postgres,
+    here,
+    of_setup,
+    psql,
+)
 from failoverd.core.readiness.rehearsal_checks import would_hang_without
 from failoverd.core.readiness.survey import (
     Check,
@@ -262,12 +270,15 @@ def _without_slot(
             "this standby has no replication slot, but relies on wal_keep_size or an archive"
         )
     slot = slot_name(node)
+    fixes = (
+        as_postgres(primary, psql(_create_slot(slot))),
+        alter_system(node, "primary_slot_name", sql_literal(slot)),
+    )
     return warns(
         decisions.NO_WAL_KEPT,
         "this standby has no replication slot and wal_keep_size is 0: after a disconnect it may"
         " not catch up",
-        as_postgres(primary, psql(_create_slot(slot))),
-        alter_system(node, "primary_slot_name", sql_literal(slot)),
+        *(fixes if survey.policy.keeper else map(of_setup, fixes)),
     )
 
 

@@ -329,6 +329,10 @@ class DaemonHostReadiness:
     """The command that makes the running daemon load the changed configuration file."""
     removed_settings: tuple[MaintainedSetting, ...] = ()
     """The settings that the daemon has maintained, and that its configuration now lacks."""
+    setup_roles: frozenset[str] = frozenset()
+    """The roles whose access `failoverd setup` maintains. There are none after a manual setup."""
+    has_templated_rules: bool = False
+    """Whether a template owns pg_hba.conf."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -220,4 +220,6 @@ can_old_version() {
 	[ -z "$stops" ] || can_stop
 }
 
+can_reload() { :; }
+
 can_retire() { can_stop; }

@@ -8,9 +8,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.lab.harness import interrupted_command
-from tests.lab.harness.booted_cluster import CLIENT_SETTINGS, FailoverdSite
+from tests.lab.harness.booted_cluster import CLIENT_SETTINGS, HBA, FailoverdSite
 from tests.lab.harness.debian import wait_until_up
 from tests.lab.harness.majors import prepare_for_pg_upgrade, programs_of_conda
 from tests.lab.harness.monitor import CONFIG
@@ -22,6 +23,7 @@ from tests.lab.harness.server import (
     REPLICATION_ROLE,
     SOCKET_DIR,
 )
+from tests.lab.harness.templating import Team
 from tests.support.written import block
 from tests.systemd.machine import COMMAND
 
@@ -244,6 +246,31 @@ def test_plain_pg_upgrade_with_configured_paths_a_tablespace_and_an_absent_stand
     assert primary.run(["systemctl", "is-enabled", "postgresql-17"]).stdout == "enabled\n"
     assert "No automatic failover is possible" in outputs[0]
     assert_advises_only_setup(outputs)
+
+
+def test_templated_files_get_their_new_lines_before_applications_are_admitted(lab):
+    paths = {"data_dir": OLD_DATA, "bin_dir": OLD_BIN, "service": "postgresql-15"}
+    site = build(lab, PgdgServer, settings={"postgres": paths | {"socket_dir": SOCKET_DIR}})
+    pg1, _ = site.servers
+    team = Team(site.monitor, f"{NEW_DATA}/pg_hba.conf")
+    text = (site.monitor.etc / "config.yaml").read_text()
+    team.configuration = {**yaml.safe_load(text), "templated": ["config.yaml", "pg_hba.conf"]}
+    team.own_rules = HBA
+    team.render([])
+    team.runs("setup")
+    run_page(site.monitor, "--upgrade")
+    pg1.systemctl("stop", "postgresql-15")
+    run_pg_upgrade(pg1)
+    team.render([pg1])
+    pg1.systemctl("start", "postgresql-17")
+    wait_until_up(pg1)
+
+    lines = team.is_refused("setup")
+    assert {entry["file"] for entry in lines} == {"config.yaml", "pg_hba.conf"}
+    team.adopt(lines, [pg1])
+    team.runs("setup")
+    assert_upgraded(site)
+    assert not team.runs("setup")["changed"]
 
 
 def test_failed_pg_upgrade_is_refused_and_the_old_server_returns(lab):

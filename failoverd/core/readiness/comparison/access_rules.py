@@ -25,7 +25,7 @@ from failoverd.core.readiness.comparison.description import (
     Pair,
 )
 from failoverd.core.readiness.comparison.difference import ABSENT, HIDDEN, Consequence, Difference
-from failoverd.core.readiness.fixes import RELOAD, Fix, as_postgres, psql
+from failoverd.core.readiness.fixes import RELOAD, Fix, as_postgres, for_rule, psql
 from failoverd.text import shell_word
 
 _ANY_OTHER = "\0"
@@ -240,7 +240,7 @@ class _RuleComparison:
             difference,
             consequence=harm.consequence,
             effect=harm.effect,
-            fixes=(fix,),
+            fixes=(for_rule(text, fix),),
             summary=summary,
         )
 

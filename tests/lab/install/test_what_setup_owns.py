@@ -1,0 +1,151 @@
+"""docs/setup-owns.md lists what a real setup does, and `check` leads back to all of it."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.lab.harness.booted_cluster import HBA, FailoverdSite
+from tests.lab.harness.newcomer import fixes
+from tests.lab.harness.powered import DebianServer
+from tests.lab.harness.server import DATA_DIR
+from tests.support.written import ROOT
+
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.timeout(2400)]
+
+PLACEHOLDERS = {
+    "UNIT": "postgresql[@-]15-main", "HOME": "/var/lib/postgresql", "DATA": DATA_DIR,
+    "MONITOR": r"192\.0\.2\.1", "NODE": r"192\.0\.2\.1\d", "STANDBY": r"pg\d", "ID": r"\w+",
+}  # fmt: skip
+CHANGED_FILES = f"""
+find /etc /usr/local /usr/lib/systemd /opt /root /home /srv /var/lib /var/spool \
+  -path '{DATA_DIR}/*' -type d ! -name '*failoverd*' -prune -o -path /var/lib/systemd -prune -o \
+  \\( ! -type d -o -empty \\) -cnewer /run/before-setup -print 2>/dev/null || :
+"""
+CHECKED_BY_CONTENT = re.compile(
+    r"/etc/(passwd|group|g?shadow)-?|/etc/\.pwd\.lock|.*/(pg_hba|postgresql\.auto)\.conf"
+)
+IN_POSTGRES = """
+select rolname from pg_roles union all select slot_name from pg_replication_slots union all
+select name || '=' || setting from pg_file_settings
+"""
+ROLES = ("failoverd", "failoverd_replication", "failoverd_health")
+HBA_FILE = "/etc/postgresql/15/main/pg_hba.conf"
+RELOAD = "pg_ctlcluster 15 main reload"
+
+
+def listed(*headings):
+    """Return a pattern for each entry in the first column of the tables under these headings."""
+    sections = (ROOT / "docs/setup-owns.md").read_text().split("\n## ")
+    text = "".join(section for section in sections if section.startswith(headings))
+    cells = re.findall(r"(?m)^\| (`.*?) \|", text)
+    return {entry: pattern_of(entry) for cell in cells for entry in re.findall("`(.*?)`", cell)}
+
+
+def pattern_of(entry):
+    pattern = re.sub("[A-Z]{2,}", lambda word: PLACEHOLDERS[word[0]], re.escape(entry))
+    return re.compile(f"{pattern[:-1]}(/.*)?" if entry.endswith("/") else pattern)
+
+
+def lines(host, script):
+    return set(host.run(["sh", "-c", script], timeout_s=120).stdout.splitlines())
+
+
+def rules_of(server):
+    return {line.replace('"', "") for line in lines(server, f"grep -v '^#' {HBA_FILE}")}
+
+
+def contents(server):
+    """Return the rules, roles, settings, slots and system users of a database host."""
+    users = lines(server, "cut -d : -f 1 /etc/passwd /etc/group")
+    return {*rules_of(server), *server.sql(IN_POSTGRES).splitlines(), *users}
+
+
+def differences(patterns, items):
+    """Return the items that are not listed, and the entries that match no item."""
+    unlisted = {i for i in items if not any(p.fullmatch(i) for p in patterns.values())}
+    return unlisted, {entry for entry, p in patterns.items() if not any(map(p.fullmatch, items))}
+
+
+def create_without_kept_wal(site):
+    site.create_cluster()
+    for server in site.servers:
+        server.run(["sed", "-i", "/^wal_keep_size/d", HBA_FILE.replace("pg_hba", "postgresql")])
+        server.run(RELOAD.split())
+
+
+def test_manual_lists_exactly_what_setup_changes(lab):
+    site = FailoverdSite(lab, 1, DebianServer)
+    create_without_kept_wal(site)
+    site.prepare_login()
+    before = {server: contents(server) for server in site.servers}
+    for host in site.hosts:
+        host.run(["touch", "/run/before-setup"])
+
+    site.repeat_setup("--health-port", "8008", "--keeper")
+    site.monitor.failoverd("switchover", "--yes", timeout_s=120)  # pg1 gets a password file.
+    site.monitor.run(["sh", "-c", "echo 'templated: [pg_hba.conf]' >>/etc/failoverd/config.yaml"])
+    site.repeat_setup()
+    site.start_clients()
+    site.wait_until_protected()
+
+    changes = {path for server in site.servers for path in lines(server, CHANGED_FILES)}
+    changes = {path for path in changes if not CHECKED_BY_CONTENT.fullmatch(path)}
+    for server, earlier in before.items():
+        changes |= {item.partition("=")[0] for item in contents(server) - earlier}
+    assert (
+        differences(listed("On each", "Rules", "In PostgreSQL"), changes),
+        differences(listed("On failoverd's"), lines(site.monitor, CHANGED_FILES)),
+    ) == ((set(), set()), (set(), set()))
+
+
+def installation(server):
+    """Return the checksums of the listed files that do not change by themselves, and the rules."""
+    files = [e for e in listed("On each") if not e.startswith(("DATA", "HOME/.failoverd"))]
+    globs = " ".join(files).replace("UNIT", "postgresql*15-main").replace("HOME", "~postgres")
+    units = "systemctl is-active failoverd-health.socket 'failoverd-watcher-*'"
+    script = f"for file in {globs}; do ls -d $file && md5sum $file; done 2>/dev/null; {units}; :"
+    return {*lines(server, script), *rules_of(server), server.sql("show wal_keep_size")}
+
+
+def warnings_of(site):
+    output = site.monitor.failoverd("check", check=False, timeout_s=200).stdout
+    return output, {fix.words for word in ("FAIL", "warn") for fix in fixes(output, word)}
+
+
+def repair(site, servers, removal):
+    """Run a removal on the servers, and paste the fix. Return what is wrong, or ""."""
+    complete, (_, usual) = list(map(installation, servers)), warnings_of(site)
+    for server in servers:
+        server.run(["sh", "-ec", f"{removal}\nsystemctl daemon-reload\n{RELOAD}"])
+    output, printed = warnings_of(site)
+    commands = sorted(words for words in printed - usual if words.startswith("failoverd setup"))
+    print(f"=== {removal}\n{output}")  # noqa: T201
+    words = (commands or ["failoverd setup"])[0].split()[1:]
+    setup = site.monitor.failoverd(*words, "--yes", check=False, timeout_s=200)
+    site.wait_until_protected()
+    if not commands:
+        return f"check does not advise setup after: {removal}"
+    lost = [whole - installation(server) for whole, server in zip(complete, servers, strict=True)]
+    return f"{removal} has cost {lost}: {setup.stdout}{setup.stderr}" if any(lost) else ""
+
+
+@pytest.mark.campaign
+def test_check_notices_each_removal_and_its_fix_restores_everything(lab):
+    options = ["--health-port", "8008"]
+    site = FailoverdSite.build(lab, setup_options=options, create=create_without_kept_wal)
+    files = sorted(line for line in installation(site.standbys[0]) if line.startswith("/"))
+    assert len(files) > 15
+    reset = "su postgres -c \"psql -c 'alter system reset wal_keep_size'\""
+    replace_rules = f"printf '%s' '{HBA}' >{HBA_FILE}"
+    problems = [repair(site, site.standbys, f"rm -r {file}") for file in files]
+    on_every_node = (
+        *(f"sed -i '/\"{role}\"/d' {HBA_FILE}" for role in ROLES),
+        f"sed -i '/failoverd_health peer/s/peer/reject/' {HBA_FILE}",
+        reset,
+        f"{replace_rules}; {reset}; rm -r {' '.join(files)}",
+    )
+    problems += [repair(site, site.servers, removal) for removal in on_every_node]
+    assert list(filter(None, problems)) == []
+    assert site.promotions() == []
