@@ -30,6 +30,8 @@ def maintained_settings(name: str, cluster: Cluster, daemon: Daemon) -> Iterator
         kind = SettingKind.HEALTH_CHECKS
         yield MaintainedSetting(kind, kind.value, listen=checks.listen, ports=checks.ports)
     for target in cluster.redirect:
+        if target.virtual_ip is not None:
+            yield _virtual_ip(target, target.virtual_ip, cluster)
         for key, route, undo in _routes(target, cluster):
             yield MaintainedSetting(
                 SettingKind.REDIRECT, _file_name(key), route, target.called, undo
@@ -59,7 +61,7 @@ Route = tuple[str, str, tuple[Fix, ...]]
 
 
 def _routes(target: section.Target, cluster: Cluster) -> Iterator[Route]:
-    """Yield the target's route for writes, and any for reads."""
+    """Yield the route for writes, and any for reads, of a target other than a virtual IP."""
     kind = next(iter(target.written()))
     key = kind if target.called == kind else f"{kind}.{target.called}"
     if (haproxy := target.haproxy) is not None:
@@ -74,9 +76,6 @@ def _routes(target: section.Target, cluster: Cluster) -> Iterator[Route]:
         yield _name(dns)
         if dns.readers is not None:
             yield _name(dns.for_reads(dns.readers))
-    if target.virtual_ip is not None:
-        nodes = [n for n, node in cluster.nodes.items() if target.site in (None, node.site)]
-        yield _address(target.virtual_ip, nodes)
     if target.command is not None:
         yield key, f"the route of the custom command `{target.called}`", ()
 
@@ -124,12 +123,22 @@ def _name(dns: section.Dns) -> Route:
     return f"dns.{name}", f"the DNS name {name}", (undo,)
 
 
-def _address(virtual_ip: section.VirtualIp, nodes: list[str]) -> Route:
+def _virtual_ip(
+    target: section.Target, virtual_ip: section.VirtualIp, cluster: Cluster
+) -> MaintainedSetting:
     """Describe a virtual IP. Unlike `del`, `flush` also succeeds on a host that lacks it."""
-    address = virtual_ip.address.partition("/")[0]
+    address, site = virtual_ip.address.partition("/")[0], target.site
+    nodes = [name for name, node in cluster.nodes.items() if site in (None, node.site)]
     interfaces = {node: virtual_ip.interfaces.get(node, virtual_ip.interface) for node in nodes}
     undo = (
         as_root(node, f"ip addr flush dev {shell_word(interface)} to {address}/32", _UNUSED)
         for node, interface in interfaces.items()
     )
-    return f"virtual_ip.{address}", f"the virtual IP {address}", tuple(undo)
+    return MaintainedSetting(
+        SettingKind.REDIRECT,
+        _file_name(f"virtual_ip.{address}" + (f".{site}" if site else "")),
+        f"the virtual IP {address}" + (f" of site {site}" if site else ""),
+        target.called,
+        tuple(undo),
+        assignments=tuple(f"{address} {node}" for node in nodes),
+    )

@@ -35,6 +35,8 @@ class MaintainedSetting:
     """The name of that redirect target."""
     undo: tuple[Fix, ...] = ()
     """The commands that remove the route."""
+    assignments: tuple[str, ...] = ()
+    """A virtual IP with each node that can hold it. Several sites may use the same address."""
     directory: str = ""
     """The keeper's directory."""
     is_superseded: bool = False
@@ -47,7 +49,7 @@ class MaintainedSetting:
 
     def is_continued_by(self, other: MaintainedSetting) -> bool:
         """Return whether both are one setting, although its target may be renamed or moved."""
-        if self.key == other.key:
+        if self.key == other.key or set(self.assignments) & set(other.assignments):
             return True
         # Of another daemon's redirect target, only the name is known.
         return self.route == other.route if self.route else "" != self.target == other.target

@@ -219,3 +219,29 @@ def test_record_of_this_release_stays_readable(configured, tmp_path):
     )
     (setting,) = SettingRecords(configured()).refresh("main", WAITING, PAIR)
     assert str(setting.undo[0]) == "nsupdate   # as root"
+
+
+def in_sites(*target_sites, second="west"):
+    nodes = {"pg1": {**NODES["pg1"], "site": "east"}, "pg2": {**NODES["pg2"], "site": second}}
+    targets = (
+        {"name": site or "all", "virtual_ip": ADDRESS, **({"site": site} if site else {})}
+        for site in target_sites
+    )
+    return {"nodes": nodes, **redirect(*targets)}
+
+
+@pytest.mark.parametrize(("kept", "dropped", "node"), [("east", "west", 2), ("west", "east", 1)])
+def test_each_site_has_its_own_record_of_a_shared_virtual_ip(configured, kept, dropped, node):
+    text = refusal(configured(**in_sites("east", "west")), configured(**in_sites(kept)))
+    assert f"the virtual IP 192.0.2.100 of site {dropped} no longer" in text
+    (undo,) = (line for line in text.splitlines() if "ip addr flush" in line)
+    assert f"pg{node}" in undo
+
+
+@pytest.mark.parametrize("after", [in_sites(None), in_sites("east", "north", second="north")])
+def test_virtual_ip_is_continued_if_its_sites_are_merged_or_renamed(configured, after):
+    before, after = configured(**in_sites("east", "west")), configured(**after)
+    records = SettingRecords(before)
+    assert refusal(before, after, records) is None
+    records.update(after)
+    assert removed(records) == []
