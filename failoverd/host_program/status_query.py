@@ -56,7 +56,8 @@ select (select system_identifier::text from pg_control_system()) as system_ident
                   from pg_stat_get_wal_senders() w, pg_stat_get_activity(w.pid) a) s) as senders,
        (select coalesce(json_agg(l), '[]')::text
           from (select slot_name, active, wal_status,
-                       (case when r.in_recovery then pg_last_wal_receive_lsn()
+                       (case when r.in_recovery
+                             then greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())
                              else pg_current_wal_lsn() end - restart_lsn)::int8 as retained,
                        slot_type = 'logical' as logical, temporary, plugin,
                        coalesce(to_jsonb(s) ->> 'failover', 'false')::bool as failover,

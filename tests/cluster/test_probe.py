@@ -333,3 +333,14 @@ async def test_sql_and_host_agree_on_the_start_time_after_a_slow_start(primary):
     assert routine.server.postmaster_started == report.server.postmaster_started
     assert update_calibrations({}, report)
     await node_probe.close()
+
+
+async def test_slot_of_a_standby_that_has_not_streamed_shows_its_retained_wal(pair):
+    standby = pair.servers[1]
+    postgres.sql(standby, "select pg_create_physical_replication_slot('kept', true);")
+    postgres.sql(standby, "alter system set primary_conninfo = '';")
+    postgres.stop(standby)
+    postgres.start(standby)
+    assert postgres.sql(standby, "select pg_last_wal_receive_lsn() is null;") == "t"
+    (slot,) = (await poll(probe(node(pair, standby)), is_primary=False)).server.slots
+    assert slot.retained_bytes > 0
