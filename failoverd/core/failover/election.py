@@ -62,6 +62,7 @@ from failoverd.core.facts.loss_statement import (
 )
 from failoverd.core.facts.sync_guarantee import SyncGuarantee, parse_setting
 from failoverd.core.failover.loss_estimate import size_to_accept, unobserved_writing_s, wal_loss
+from failoverd.core.failover.sync_setting import strict_receivers
 from failoverd.core.policy import Policy
 from failoverd.text import listed, size, span
 
@@ -801,8 +802,9 @@ def _configured_holders(
     memory: Memory, policy: Policy, positions: Mapping[NodeName, Lsn], keeper: KeptWal | None
 ) -> _GuaranteeHolders:
     """Return the receivers that `strict` could have named on a primary that was never seen."""
-    standbys = {n for n, node in policy.nodes.items() if n != memory.primary and not node.never}
-    receivers = sorted({*standbys, KEEPER} if policy.keeper else standbys)
+    assert memory.primary is not None
+    receivers = sorted(strict_receivers(policy, memory.primary))
+    standbys, keeper = set(receivers) - {KEEPER}, keeper if KEEPER in receivers else None
     available = {node: positions[node] for node in standbys & positions.keys()}
     available |= {} if keeper is None else {KEEPER: keeper.end}
     description = (

@@ -45,6 +45,7 @@ from tests.support.builders import (
     view,
     watching,
 )
+from tests.support.sites import OTHER_SITE, sites
 
 MB = 1 << 20
 CLEAN = proof(200, control=ControlState.SHUT_DOWN, checkpoint=HERE)
@@ -418,3 +419,13 @@ def test_candidate_that_failed_in_this_incident_is_rejected():
     election = elected(terms=ElectionTerms(16 * MB, given_up=(PG2,)))
     assert election.candidate == PG3
     assert "already failed to promote" in election.refused[PG2]
+
+
+@pytest.mark.parametrize(
+    ("pg2", "pg3", "candidate"), [(gone(), cut_off(), PG3), (cut_off(), gone(), None)]
+)
+def test_presumed_strict_primary_needs_only_the_receivers_in_another_site(pg2, pg3, candidate):
+    policy = sites(synchronous_strict=True, **OTHER_SITE)
+    memory = replace(watching(TRIO).machine.memory, is_presumed=True)
+    election = elected(pg2, pg3, memory=memory, policy=policy)
+    assert election.candidate == candidate
