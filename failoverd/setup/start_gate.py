@@ -208,6 +208,8 @@ class StartGate:
             "drop_in_text": self.drop_in_text,
             "watcher": self.watcher_unit if self.unit else "", "watcher_text": self.watcher_text,
             "shutdown_text": self.shutdown_text, "session_text": self.session_text,
+            "bin_dir": server.bin_dir, "socket_dir": server.socket_dir, "port": str(server.port),
+            "superuser": server.superuser,
         }  # fmt: skip
         to_paste = [
             f"# First, on failoverd's host: failoverd start-gate > {SCRIPT_NAME}",
