@@ -44,7 +44,7 @@ EXPLAIN_STALL_AFTER_POLLS = 3
 """When to read the log of a standby that has stopped streaming. It has tried again by then."""
 
 SURVEY_EVERY_S, SURVEY_AGAIN_S = 300.0, 45.0
-"""Seconds between readiness probes of a node: while all checks pass, and while one fails."""
+"""Seconds between readiness probes of a node: normally, and while a repair is expected."""
 
 HOST_LOOKS_A_SECOND = 10.0
 SURVEYS_A_SECOND = 5.0

@@ -99,6 +99,11 @@ REHEARSE_EVERY_S = 3600.0
 A node is tested sooner if the cluster changes or its last rehearsal found a problem.
 """
 JUDGE_EVERY_S = 60.0
+NEW_WARNING_S = 900.0
+"""How long a warning that degrades the verdict makes the probes more frequent.
+
+Its repair is most likely soon after it appears. Some warnings, such as an expiry, last for weeks.
+"""
 AGAIN_AFTER_CHANGE_S = 3.0
 """The minimum time between two rounds of readiness probes when the cluster changes.
 
@@ -156,6 +161,8 @@ class ReadinessMonitor:
 
         Empty until the first probes have finished.
         """
+        self._raised_at: dict[tuple[str, NodeName | None], Instant] = {}
+        """Since when each check has degraded the verdict, by its name and node."""
         self.objectives: tuple[Objective, ...] = ()
         self.judged_at: Instant | None = None
         self._judged = Situation()
@@ -265,8 +272,16 @@ class ReadinessMonitor:
                 await self._try_rungs()
 
     def _interval_s(self) -> float:
-        """Return the time between two probes of a node, which is shorter while there is a fault."""
-        return self._pace.survey_every_s(ready=not any(c.in_verdict for c in self.checks))
+        """Return the time between two probes of a node, which a failure or new warning shortens."""
+        now = clock.monotonic()
+        has_new_warning = any(now - at < NEW_WARNING_S for at in self._raised_at.values())
+        has_failure = any(check.failed for check in self.checks)
+        return self._pace.survey_every_s(ready=not (has_failure or has_new_warning))
+
+    def _store(self, checks: tuple[Check, ...]) -> None:
+        self.checks, self.judged_at = checks, clock.monotonic()
+        raised = ((check.name, check.node) for check in checks if check.in_verdict)
+        self._raised_at = {key: self._raised_at.get(key, self.judged_at) for key in raised}
 
     async def _wait_for_turn(self, nodes: Mapping[NodeName, Node], count: int) -> bool:
         """Wait until `count` of the nodes may be probed. Return False on an incident or a reload.
@@ -439,8 +454,8 @@ class ReadinessMonitor:
         survey = self.survey()
         checks = run_checks(survey)
         self._on_checks(checks, survey.objectives)
-        self.checks, self.objectives = checks, survey.objectives
-        self.judged_at = clock.monotonic()
+        self._store(checks)
+        self.objectives = survey.objectives
         # A node that misses this one poll must outdate the checks when it returns.
         self._judged = replace(self._judged, there=self._judged.there & self._situation().there)
         self._had_obstacles = bool(survey.obstacles)

@@ -97,8 +97,9 @@ def readiness() -> str:
 
 `failoverd check` answers this and prints a fix for each problem. It changes nothing, works with or
 without a daemon, and exits with 1 if a check fails. The daemon runs the same checks every five
-minutes (every 45 s while one degrades the verdict) and right after a role change, but never during
-a failover; the result is `failoverd_ready`. A failure on a standby is only a warning if another
+minutes and right after a role change, but never during a failover; the result is `failoverd_ready`.
+It repeats them every 45 s while one fails, and for 15 minutes after a warning has degraded the
+verdict. A failure on a standby is only a warning if another
 standby could take over.
 `?` means that the result is unknown because something else failed first.
 [Rehearsals](rehearsals.md), and steps that grow with the number of relations, run hourly.

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
+from failoverd import clock
 from failoverd.core.readiness.recovery_time import FailoverTiming
 from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.state.events import OperatorPause
-from failoverd.daemon.poll_schedule import PollBudget
-from failoverd.daemon.readiness import REHEARSE_EVERY_S, ReadinessMonitor
+from failoverd.daemon.poll_schedule import SURVEY_AGAIN_S, SURVEY_EVERY_S, PollBudget
+from failoverd.daemon.readiness import NEW_WARNING_S, REHEARSE_EVERY_S, ReadinessMonitor
 from tests.support.builders import PG2, watching
 
 
@@ -34,3 +35,20 @@ def test_routine_probe_rehearses_only_when_it_is_due():
     monitor.checks = ()
     watched.machine = daemon.told(OperatorPause("ann")).machine
     assert monitor._take_rehearsal_turn(PG2)
+
+
+def test_lasting_warning_stops_shortening_the_interval_but_a_failure_does_not(monkeypatch):
+    monitor = ReadinessMonitor(None, FailoverTiming, None, None, None, PollBudget())
+    expiry, disk = (Check(Verdict.WARN, "", name=name, is_problem=True) for name in "ab")
+
+    def interval_at(now_s, *checks):
+        monkeypatch.setattr(clock, "monotonic", lambda: now_s)
+        monitor._store(checks)
+        return monitor._interval_s()
+
+    assert interval_at(0, expiry) == interval_at(NEW_WARNING_S - 1, expiry) == SURVEY_AGAIN_S
+    assert interval_at(NEW_WARNING_S, expiry) == SURVEY_EVERY_S
+    assert interval_at(2 * NEW_WARNING_S, expiry, disk) == SURVEY_AGAIN_S
+    assert interval_at(3 * NEW_WARNING_S, expiry, disk) == SURVEY_EVERY_S
+    failure = Check(Verdict.FAIL, "", name="a")
+    assert interval_at(4 * NEW_WARNING_S, failure) == SURVEY_AGAIN_S
