@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.serialization.ssh import (
     SSHCertificate,
     load_ssh_public_identity,
 )
-from cryptography.x509 import load_pem_x509_certificates
+from cryptography.x509 import InvalidVersion, load_pem_x509_certificates
 
 from failoverd.core.facts.cluster import WallTime
 
@@ -94,18 +94,24 @@ class CertificateFile:
 
 
 def certificate_ends(file: CertificateFile) -> WallTime | None:
-    """Return when the certificate expires, or None if the file has no readable certificate.
-
-    A chain expires with its earliest certificate, and a CA bundle with its latest.
-    """
+    """Return when the certificate expires, or None if the file has no readable certificate."""
     try:
         text = file.path.read_bytes()
         if b"-----BEGIN" in text:
-            ends = [
-                cert.not_valid_after_utc.timestamp() for cert in load_pem_x509_certificates(text)
-            ]
-            return WallTime(max(ends) if file.has_authorities else min(ends))
+            return pem_ends(text, has_authorities=file.has_authorities)
         identity = load_ssh_public_identity(text)
     except (OSError, ValueError, UnsupportedAlgorithm):
         return None
     return WallTime(float(identity.valid_before)) if isinstance(identity, SSHCertificate) else None
+
+
+def pem_ends(text: bytes, *, has_authorities: bool) -> WallTime | None:
+    """Return when the certificates in a PEM text expire, or None if they cannot be read.
+
+    A chain expires with its earliest certificate, and a CA bundle with its latest.
+    """
+    try:
+        ends = [cert.not_valid_after_utc.timestamp() for cert in load_pem_x509_certificates(text)]
+    except (ValueError, InvalidVersion):
+        return None
+    return WallTime(max(ends) if has_authorities else min(ends))

@@ -233,6 +233,8 @@ def certificate_files(daemon: Daemon, cluster: Cluster) -> set[CertificateFile]:
     files: set[CertificateFile] = set()
     if daemon.tls is not None:
         files.add(CertificateFile(daemon.tls.cert_file, is_needed=False))
+        if daemon.tls.client_ca_file is not None:
+            files.add(CertificateFile(daemon.tls.client_ca_file, False, has_authorities=True))
     etcd = daemon.leadership
     if etcd.cert_file is not None:
         files.add(CertificateFile(etcd.cert_file, is_needed=True))
@@ -242,6 +244,12 @@ def certificate_files(daemon: Daemon, cluster: Cluster) -> set[CertificateFile]:
         ca_files.add(settings.sql.sslrootcert)
         if settings.sql.sslcert is not None:
             files.add(CertificateFile(settings.sql.sslcert, is_needed=True))
+        if cluster.keeper is not None and (role := cluster.replication).sslmode != "disable":
+            # The keeper reads the role's files on this host, but prefers the daemon's CA file.
+            if role.sslcert:
+                files.add(CertificateFile(Path(role.sslcert), is_needed=True))
+            if role.sslrootcert not in ("", "system"):
+                ca_files.add(settings.sql.sslrootcert or Path(role.sslrootcert))
         if settings.transport == "ssh":
             files.add(CertificateFile(Path(f"{settings.ssh.key}-cert.pub"), is_needed=True))
     authorities = {CertificateFile(file, True, has_authorities=True) for file in ca_files if file}

@@ -29,6 +29,6 @@ made_of 'A-Za-z0-9_. -' incident owner witnesses
 made_of 'A-Za-z0-9_.@:-' copy_from interface source
 made_of 'A-Za-z0-9+/=' names_b64 restore_primary_conninfo_b64 restore_primary_slot_name_b64 \
 	restore_max_standby_archive_delay_b64 restore_max_standby_streaming_delay_b64
-made_of 'A-Za-z0-9+/=:, ' secret_logins
+made_of 'A-Za-z0-9+/=:, ' certificates secret_logins
 made_of 'a-z0-9: ' consumers
 made_of 'A-Za-z0-9_./: ' pages

@@ -115,7 +115,7 @@ check_volume_room() {
 	needed=$((${1:-0} + ${1:-0} / 10 + 65536)) free=$(free_kb "$VOLUME_PATH")
 	is_number "$free" || rejoin_failed "the free space of $VOLUME_PATH is unknown"
 	[ "$((free + ${2:-0}))" -le "$needed" ] || return 0
-	shortage="a full copy needs $((needed / 1024)) MB on the file system of $VOLUME_PATH, but only $(((free + ${2:-0}) / 1024)) MB"
+	shortage="a full copy needs $((needed / 1024 + 1)) MB on the file system of $VOLUME_PATH, but only $(((free + ${2:-0}) / 1024)) MB"
 	[ "$DISCARDS" = no ] || rejoin_failed "$shortage would be free after deleting the old data"
 	set +f
 	set -- "$VOLUME_AREA"/old-*

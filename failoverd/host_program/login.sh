@@ -56,6 +56,29 @@ try_logins() {
 	done
 }
 
+# certificate_script PATH: print the commands that print a file's absolute path, and then the body of
+# each certificate in it. PATH is in base64. Nothing else is printed, because the file may hold a key.
+# shellcheck disable=SC2016 # the inner shell expands these commands
+certificate_script() {
+	printf '%s\nfile=$(echo %s | base64 -d)\n' "$SERVER_ENVIRONMENT" "$1"
+	printf '%s\n' 'case $file in /*) ;; "~/"*) file=$HOME/${file#??} ;; *) file=$1/$file ;; esac' \
+		'[ -f "$file" ] && printf "%s" "$file" | tr "\n" " " && echo &&' \
+		'sed -n "/^-----BEGIN CERTIFICATE-----/,/^-----END/p" "$file" | tr -d "\r\n" | sed "s/-----[A-Z ]*-----/ /g"'
+}
+
+# Report the certificates in each file of FD_certificates. A system's CA bundle would not fit into
+# the reply, and is left out.
+say_certificates() {
+	file_number=0
+	for encoded_path in $FD_certificates; do
+		# shellcheck disable=SC2086 # split the command prefix into words
+		contents=$(certificate_script "$encoded_path" | timeout -k 1 1 $FD_become sh -s -- "$DATA" 2>/dev/null) &&
+			[ "${#contents}" -le 12000 ] &&
+			say "certificate_file_$file_number" "${contents%%"$LINE_END"*}" "certificates_$file_number" "${contents#*"$LINE_END"}"
+		file_number=$((file_number + 1))
+	done
+}
+
 # FD_secret_logins has one word for each server to log in to, in which commas separate the logins.
 verb_login() {
 	need base64
@@ -63,6 +86,8 @@ verb_login() {
 	read_server_environment
 	say system_identifier "$SYSTEM_IDENTIFIER"
 	for logins in $FD_secret_logins; do try_logins "$logins" & done
+	certificates=$(say_certificates)
 	wait
+	[ -z "$certificates" ] || printf '%s\n' "$certificates"
 	finish 0 tried ""
 }

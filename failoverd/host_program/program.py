@@ -50,6 +50,7 @@ NEWER_ARGUMENTS = frozenset(
     {
         "again",
         "behind",
+        "certificates",
         "consumers",
         "copy_command",
         "copy_conninfo",

@@ -11,6 +11,17 @@ say_free() {
 	done
 }
 
+# Report what rejoins and rebuilds have kept beside or inside the data directory and pg_wal.
+say_kept_directories() {
+	set +f
+	for volume in "$DATA" "$(readlink -f "$DATA/pg_wal")"; do
+		for area in "$volume.failoverd" "$volume/pgsql_tmp.failoverd" "$volume/pgsql_tmp.failoverd/pgsql_tmp"; do
+			for kept in "$area"/old-* "$area"/wal-*; do [ ! -d "$kept" ] || say kept_directory "$kept"; done
+		done
+	done
+	set -f
+}
+
 # Report the version of each program. Starting them is expensive, so that is skipped if neither
 # their files nor the installed libraries have changed since the daemon got FD_tools_stamp.
 say_tools() {
@@ -181,7 +192,7 @@ verb_readiness() {
 		say major "$major"
 		begin_step disk
 		say_free
-		(DATA=$(readlink -f "$DATA") && say_full_directories)
+		(DATA=$(readlink -f "$DATA") && { say_full_directories; say_kept_directories; })
 		say_unreadable
 		begin_step local_sql
 		say_settings || say_local_sql

@@ -124,6 +124,7 @@ def host_readiness(
         tools_stamp=answer.field("tools_stamp"),
         data_free_bytes=_number(answer.field("data_free")),
         wal_free_bytes=_number(answer.field("wal_free")),
+        kept_directories=answer.fields.get("kept_directory", ()),
         local_sql=answer.field("local_sql"),
         epoch_kept=answer.field("epoch_kept"),
         full_directory=answer.field("full_directory"),

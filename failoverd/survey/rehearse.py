@@ -17,6 +17,7 @@ from failoverd.core.readiness.rehearsal_results import (
     LoginOutcome,
     LoginPurpose,
     LoginTrial,
+    NodeCertificate,
     NodeRehearsal,
     RoleFacts,
     WriteObstacle,
@@ -31,6 +32,11 @@ from failoverd.effects.logins import (
     login_arguments,
     login_trials,
     role_logins,
+)
+from failoverd.survey.replication_certificates import (
+    certificate_arguments,
+    node_certificates,
+    tls_files,
 )
 from failoverd.transport.host import HostAnswer
 from failoverd.transport.postgres import Monotonic
@@ -71,23 +77,27 @@ async def rehearse(
                 for other in others
                 for purpose in (LoginPurpose.STREAM_AS_ROLE, LoginPurpose.REWIND)
             )
-    trials = await _try_logins(node, logins, until - monotonic())
+    trials, certificates = await _try_logins(node, logins, until - monotonic())
     is_inconclusive = trials is None or any(trial.outcome in TRANSIENT for trial in trials)
     if is_inconclusive and until - monotonic() > LOGINS_S:  # One glitch must not fail a check.
-        trials = await _try_logins(node, logins, LOGINS_S) or trials
-    return replace(rehearsal, logins=None if trials is None else (*trials, *untried))
+        second = await _try_logins(node, logins, LOGINS_S)
+        trials, certificates = second if second[0] else (trials, certificates)
+    all_trials = None if trials is None else (*trials, *untried)
+    return replace(rehearsal, logins=all_trials, certificates=certificates)
 
 
 async def _try_logins(
     node: Node, logins: list[TrialLogin], left_s: float
-) -> tuple[LoginTrial, ...] | None:
+) -> tuple[tuple[LoginTrial, ...] | None, tuple[NodeCertificate, ...]]:
+    """Return the results of the logins, or None if any is missing, and their certificates."""
     if not logins:
-        return ()
+        return (), ()
     if left_s <= 0:
-        return None
-    arguments = {**node.arguments, **login_arguments(logins)}
+        return None, ()
+    files = tls_files(logins)
+    arguments = {**node.arguments, **login_arguments(logins), **certificate_arguments(files)}
     answer = await node.host.call("login", arguments, timeout_s=min(LOGINS_S, left_s))
-    return login_trials(logins, answer)
+    return login_trials(logins, answer), tuple(node_certificates(files, answer))
 
 
 def _parse_rehearsal(answer: HostAnswer) -> NodeRehearsal:

@@ -11,6 +11,9 @@ SECONDARY_ADDRESS = caution("node_address", "A secondary address is not known to
 SLOW_LOGIN = caution("login_shell", "A slow login only delays a failover.")
 CLOCK_SKEW = caution("clock", "No decision depends on a host's clock.")
 CERTIFICATE_EXPIRES = hazard("certificate", "The TLS certificate of {node} expires soon.")
+REPLICATION_CERTIFICATE_EXPIRES = hazard(
+    "certificate", "A TLS certificate that {node} needs for replication expires soon."
+)
 NO_REJOIN_TOOLS = hazard("server_tools", "{node} lacks the programs to rejoin.")
 ON_SPARE_FILES = hazard("epoch_kept", "A disk of {node} is full.")
 UNREADABLE_FILES = hazard("readable_files", "A base backup of {node} would fail.", as_primary=True)

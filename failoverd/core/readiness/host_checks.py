@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
 from failoverd.core.diagnosis.starting_standby import start_obstacle
@@ -38,6 +39,7 @@ from failoverd.core.readiness.fixes import (
     start_server,
 )
 from failoverd.core.readiness.neighbors import open_port
+from failoverd.core.readiness.rehearsal_results import NodeCertificate
 from failoverd.core.readiness.slot_limit import oversized_slot_limit
 from failoverd.core.readiness.survey import (
     Check,
@@ -246,9 +248,19 @@ def disk_space(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
     A `max_slot_wal_keep_size` that exceeds the free space is a warning too.
     """
     space, limit = _free_space_result(survey, node, host), oversized_slot_limit(survey, node, host)
+    if space.fixes and host.kept_directories:
+        space = replace(space, fixes=(_review_kept_data(node, host), *space.fixes))
     if limit is None or space.failed:
         return space
     return combined([space, limit]) if space.verdict is Verdict.WARN else limit
+
+
+def _review_kept_data(node: NodeName, host: HostReadiness) -> Fix:
+    return as_root(
+        node,
+        f"du -sh {' '.join(map(shell_word, host.kept_directories))}",
+        "a rejoin or rebuild kept this old data; remove it if you need no commit from it",
+    )
 
 
 def _free_space_result(survey: Survey, node: NodeName, host: HostReadiness) -> Check:
@@ -273,17 +285,22 @@ def _free_space_result(survey: Survey, node: NodeName, host: HostReadiness) -> C
         survey.policy.can_rejoin
         and databases_bytes is not None
         and room is not None
-        and room < databases_bytes
+        and (lacking_bytes := _room_for_copy(databases_bytes) - room) > 0
     ):
         return warns(
             decisions.NO_ROOM_FOR_COPY,
-            f"only {size(room)} are free, but the databases take {size(databases_bytes)}: there"
-            " would be no room for a new base backup after a failover",
+            f"the databases take {size(databases_bytes)}: a new base backup after a failover would"
+            f" need {size(lacking_bytes)} more than the {size(room)} that are free",
             grow_data,
         )
     if free is None:
         return not_known("the free space could not be read")
     return passes(f"{size(free)} free for WAL")
+
+
+def _room_for_copy(databases_bytes: int) -> int:
+    """Return the space that a full copy demands (check_room in host_program/copy_checks.sh)."""
+    return databases_bytes + databases_bytes // 10 + (64 << 20)
 
 
 _LOW_WAL_SPACE = "only {} free for WAL; PostgreSQL shuts down when the disk is full"
@@ -881,19 +898,30 @@ def clock(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
 
 
 def certificate(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """The server's certificate is valid for two more weeks.
+    """The node's server, replication client and CA certificates are valid for two more weeks.
 
-    An earlier expiry is a warning, and one within two days is a failure.
+    An earlier expiry is a warning. It is a failure if the server's is within two days.
     """
-    if server.certificate_ends_at is None:
-        return None
-    fix = as_postgres(node, psql(RELOAD), "after renewing ssl_cert_file")
-    return judge_certificate(
-        decisions.CERTIFICATE_EXPIRES,
-        "the server's TLS certificate",
-        server.certificate_ends_at - survey.at,
-        fix,
-    )
+    checks: list[Check] = []
+    if server.certificate_ends_at is not None:
+        fix = as_postgres(node, psql(RELOAD), "after renewing ssl_cert_file")
+        subject, left_s = "the server's TLS certificate", server.certificate_ends_at - survey.at
+        checks.append(judge_certificate(decisions.CERTIFICATE_EXPIRES, subject, left_s, fix))
+    if rehearsal := survey.found.rehearsals.get(node):
+        files = sorted(rehearsal.certificates, key=lambda file: file.ends_at)
+        checks += (_replication_certificate(survey, node, file) for file in files)
+    problems = [check for check in checks if check.verdict is not Verdict.PASS]
+    return combined(problems) if problems else next(iter(checks), None)
+
+
+def _replication_certificate(survey: Survey, node: NodeName, file: NodeCertificate) -> Check:
+    """Never fail, because an expiry does not end a connection. The trial logins show its harm."""
+    concern = decisions.REPLICATION_CERTIFICATE_EXPIRES
+    subject = f"the replication login's TLS certificate in {file.file}"
+    note = "replace that certificate file; the next connection uses it"
+    renew = as_root(node, f"ls -l {shell_word(file.file)}", note)
+    check = judge_certificate(concern, subject, file.ends_at - survey.at, renew)
+    return warns(concern, check.sentence, renew) if check.failed else check
 
 
 def judge_certificate(concern: Concern, subject: str, left_s: float, fix: Fix) -> Check:

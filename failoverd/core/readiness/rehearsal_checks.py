@@ -422,5 +422,5 @@ ROWS: tuple[Row, ...] = (
 )
 
 NAMES = frozenset(row.judge.__name__ for row in ROWS)
-OF_OTHER_ROLE = frozenset({"other_role", "archiver"})
+OF_OTHER_ROLE = frozenset({"other_role", "archiver", "certificate"})
 """Further checks that use rehearsals. They stay unknown with an older host program."""

@@ -6,7 +6,7 @@ import enum
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from failoverd.core.facts.cluster import NodeName
+from failoverd.core.facts.cluster import NodeName, WallTime
 
 
 class LoginPurpose(enum.StrEnum):
@@ -57,6 +57,14 @@ class LoginTrial:
         return self.outcome not in (LoginOutcome.OK, LoginOutcome.BUSY)
 
 
+@dataclass(frozen=True, slots=True)
+class NodeCertificate:
+    """A client certificate or CA file that a node uses for its replication logins."""
+
+    file: str
+    ends_at: WallTime
+
+
 class WriteObstacle(enum.StrEnum):
     """Why postgresql.auto.conf cannot be replaced. The host program reports these values."""
 
@@ -95,6 +103,7 @@ class NodeRehearsal:
     """The systemd unit's `TimeoutStartSec`, if it could interrupt a long crash recovery, or ""."""
     logins: tuple[LoginTrial, ...] | None = None
     """The results of the node's test logins to other servers, or None if they timed out."""
+    certificates: tuple[NodeCertificate, ...] = ()
     timed_out: frozenset[str] = frozenset()
     """The names of the steps that did not finish."""
     stricter_tls: tuple[tuple[str, str], ...] = ()

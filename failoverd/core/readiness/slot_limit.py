@@ -31,8 +31,8 @@ def oversized_slot_limit(survey: Survey, node: NodeName, host: HostReadiness) ->
         return None
     return warns(
         LIMIT_EXCEEDS_SPACE,
-        f"{SETTING} is {size(limit)}, but only {size(free)} are free for WAL: the slot of an absent"
-        " standby would fill the disk",
+        f"{SETTING} is {size(limit)}, with only {size(free)} free for WAL: the slot of an absent"
+        " standby could fill the disk",
         alter_system(
             node,
             SETTING,

@@ -18,7 +18,7 @@ class Step:
     """Whether the cluster is degraded without a recent result."""
 
 
-_LOGINS = ("replication_login", "rejoin_login")
+_LOGINS = ("replication_login", "rejoin_login", "certificate")
 _DIFFERENCES = ("breaking_differences", "risky_differences", "other_differences")
 
 # Every check that takes the facts of a server or host also depends on these two.
@@ -45,7 +45,7 @@ OF_HOST = (
          is_vital=True),
     Step("disk", "reading the data directory", ("disk_space", "readable_files"),
          ("data_free_bytes", "wal_free_bytes", "unreadable", "full_directory",
-          "directory_on_spares"), is_vital=True),
+          "directory_on_spares", "kept_directories"), is_vital=True),
     Step("local_sql", "a query over the Unix socket",
          ("local_sql", "configuration", "restore_command"),
          ("local_sql", "mistake", "mistake_at", "restore_command_ends"), is_vital=True),
@@ -61,7 +61,7 @@ REHEARSAL = Step(
     ("settings_writable", "server_start", "other_role", "archiver", "restore_command", *_LOGINS),
     is_vital=True,
 )  # fmt: skip
-LOGINS = Step("logins", "the trial logins", _LOGINS, ("logins",), is_vital=True)
+LOGINS = Step("logins", "the trial logins", _LOGINS, ("logins", "certificates"), is_vital=True)
 OF_REHEARSAL = (
     LOGINS,
     Step("archiving", "testing archive_command", ("archiver",), ("archive_problem",)),

@@ -211,6 +211,8 @@ class HostReadiness:
     """
     data_free_bytes: int | None = None
     wal_free_bytes: int | None = None
+    kept_directories: tuple[str, ...] = ()
+    """The old data and diverged WAL that rejoins and rebuilds have kept on those disks."""
     local_sql: str = ""
     """Why the data directory's owner could not connect over the Unix socket, or "" if it could."""
     epoch_kept: str = ""

@@ -497,7 +497,7 @@ async def test_copy_without_enough_disk_space_fails_and_the_node_stays_fenced(pa
     assert started.done, started.run.output
     state = await pair.wait_until_finished()
     assert state.field("phase") == "failed"
-    assert "a full copy needs 1209462790617 MB" in state.field("failure")
+    assert "a full copy needs 1209462790618 MB" in state.field("failure")
     assert not (pair.old.directory / "data.failoverd" / "new").exists()
     assert (pair.old.data_dir / "standby.signal").exists()
     assert not postgres.processes(pair.old)

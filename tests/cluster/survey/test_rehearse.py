@@ -7,6 +7,7 @@ import http.server
 import os
 import shutil
 import threading
+import time
 from dataclasses import replace
 from pathlib import Path
 
@@ -19,9 +20,11 @@ from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginPurpos
 from failoverd.demo import postgres
 from failoverd.demo.postgres import PostgresFailed
 from failoverd.survey.rehearse import rehearse
+from failoverd.survey.replication_certificates import TlsFile, certificate_arguments
 from failoverd.text import sql_literal
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
+from tests.support.certificates import issue, written
 
 pytestmark = pytest.mark.long
 
@@ -320,3 +323,28 @@ async def test_unwritable_temporary_directory_and_volatile_socket_directory_are_
     temporary.rmdir()
     assert role.unusable_directories == ("base/pgsql_tmp",)
     assert role.volatile_directories == ("/run/shop-sockets",)
+
+
+async def test_expiry_of_a_standbys_and_the_roles_certificates_is_read(cluster, tmp_path):
+    pg2 = cluster["pg2"]
+
+    def certificate(name, *days):
+        pairs = (issue(name, days_left=days_left) for days_left in days)
+        return private_file(
+            pg2, name, "".join(written(tmp_path, name, p).read_text() for p in pairs)
+        )
+
+    own, authorities = certificate("own.pem", 3, 40), certificate("a ca.pem", 5, 60)
+    role = role_of(tmp_path).model_copy(update={"sslcert": str(certificate("role.pem", 9))})
+    options = f"user=postgres sslcert=own.pem sslrootcert='{authorities}'"
+    with with_conninfo(cluster, "pg2", options):
+        rehearsal = await rehearsal_of(cluster, "pg2", role)
+    days = {c.file: round((c.ends_at - time.time()) / 86400) for c in rehearsal.certificates}
+    assert days == {str(own): 3, str(authorities): 60, role.sslcert: 9}
+
+    node = effect_context(cluster.pg1, pg2).nodes["pg2"]
+    files = certificate_arguments([TlsFile("own.pem", has_authorities=False)])
+    answer = await node.host.call("login", {**node.arguments, **files}, timeout_s=10)
+    key_line = own.read_text().partition("PRIVATE KEY-----\n")[2].splitlines()[1]
+    assert answer.field("certificates_0")
+    assert key_line not in str(answer.fields)

@@ -54,4 +54,4 @@ def test_primary_keeps_serving_while_its_standby_is_down(lab):
     assert any(line.startswith("warn  main/pg1: disk_space:") for line in lines)
     assert primary.sql("show max_slot_wal_keep_size") == "1TB"
     primary.run(["sh", "-ec", fix.partition("fix: ")[2]], user="postgres")
-    assert "would fill the disk" not in site.monitor.failoverd_output("check")
+    assert "could fill the disk" not in site.monitor.failoverd_output("check")

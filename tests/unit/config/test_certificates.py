@@ -8,6 +8,7 @@ from pathlib import Path
 
 import asyncssh
 import pytest
+import yaml
 
 from failoverd.config.certificates import (
     CertificateFile,
@@ -102,3 +103,15 @@ async def test_readiness_reports_expiry_of_every_configured_certificate(tmp_path
     assert [entry.file for entry in certificates if not entry.is_needed] == [
         str(tmp_path / "failoverd.crt")
     ]
+
+
+@pytest.mark.parametrize("has_keeper", [True, False])
+def test_replication_roles_files_are_the_daemons_own_only_with_a_keeper(tmp_path, has_keeper):
+    role = {"user": "copier", "sslrootcert": "/ca.crt", "sslcert": "/role.crt", "sslkey": "/key"}
+    cluster = {"nodes": {"pg1": {"host": "a"}, "pg2": {"host": "b"}}, "replication": role}
+    cluster |= {"keeper": {}, "synchronous": "strict"} if has_keeper else {}
+    (tmp_path / "config.yaml").write_text(yaml.safe_dump({"clusters": {"main": cluster}}))
+    configuration = load(tmp_path / "config.yaml", check_files=False)
+    files = certificate_files(configuration.daemon, configuration.clusters["main"])
+    names = {file.path.name for file in files if file.path.suffix == ".crt"}
+    assert names == ({"ca.crt", "role.crt"} if has_keeper else set())

@@ -27,6 +27,7 @@ from failoverd.core.readiness.recovery_time import (
 from failoverd.core.readiness.rehearsal_results import (
     LoginOutcome,
     LoginPurpose,
+    NodeCertificate,
     RoleFacts,
     WriteObstacle,
 )
@@ -201,6 +202,8 @@ BROKEN = [
     ("login_shell", of_host(PG1, login_s=0.9), WARN, "900 ms", "its /etc/hosts"),
     ("clock", of_host(PG2, clock_ahead_s=-90.0), WARN, "90 s behind", "timedatectl"),
     ("certificate", of_server(PG1, certificate_ends_at=WALL + 5 * DAY), WARN, "5 days", "renew"),
+    ("certificate", rehearsed(PG2, certificates=(NodeCertificate("/ca", WALL + DAY),)), WARN,
+     "in /ca expires in 24 h", "ls -l /ca"),
     ("certificate", of_server(PG1, certificate_ends_at=WALL + DAY), FAIL, "in 24 h", "renew"),
     ("certificate", of_server(PG1, certificate_ends_at=WALL - DAY), FAIL, "has expired", "renew"),
     ("server_tools", of_host(PG2, tools={}), FAIL, "pg_ctl is not installed", "apt-get install"),
@@ -225,6 +228,7 @@ BROKEN = [
     ("readable_files", of_host(PG2, unreadable=("/data/a b",)), WARN, "cannot read '/data/a b'",
      "chown postgres '/data/a b'"),
     ("disk_space", of_host(PG1, wal_free_bytes=1 << 20), FAIL, "free for WAL", "enlarge"),
+    ("disk_space", of_host(PG1, data_free_bytes=1100 << 20), WARN, "need 90.4 MB more", "enlarge"),
     ("disk_space", of_host(PG1, wal_free_bytes=500 << 20), WARN, "500 MB", "enlarge"),
     ("disk_space", of_host(PG1, data_free_bytes=500 << 20), WARN, "databases take 1 GB", "enlarge"),
     ("unit_restart", of_host(PG1, restart="on-failure"), WARN, "=on-failure", "daemon-reload"),

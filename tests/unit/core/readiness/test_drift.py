@@ -85,3 +85,11 @@ def test_responder_that_cannot_ask_its_upstream_is_named():
     survey = responder_replies(ResponderReply.ANSWERED, ResponderReply.NO_UPSTREAM)(healthy())
     check = check_of(survey, "responder", PG2)
     assert (check.verdict, check.fixes[0].command) == (Verdict.WARN, "failoverd setup")
+
+
+@pytest.mark.parametrize("free_bytes", [GB // 2, 1 << 20, 50 * GB])
+def test_fix_of_a_short_disk_begins_with_the_data_that_failoverd_has_kept(free_bytes):
+    kept = ("/data.failoverd/old-3", "/data.failoverd/wal-5")
+    survey = of_host(PG1, wal_free_bytes=free_bytes, kept_directories=kept)(healthy())
+    fix = check_of(survey, "disk_space", PG1).fix
+    assert fix.startswith(f"du -sh {' '.join(kept)} ") == (free_bytes < GB)
