@@ -228,7 +228,7 @@ BROKEN = [
     ("readable_files", of_host(PG2, unreadable=("/data/a b",)), WARN, "cannot read '/data/a b'",
      "chown postgres '/data/a b'"),
     ("disk_space", of_host(PG1, wal_free_bytes=1 << 20), FAIL, "free for WAL", "enlarge"),
-    ("disk_space", of_host(PG1, data_free_bytes=1100 << 20), WARN, "need 90.4 MB more", "enlarge"),
+    ("disk_space", of_host(PG1, data_free_bytes=1100 << 20), WARN, "need 90 MB more", "enlarge"),
     ("disk_space", of_host(PG1, wal_free_bytes=500 << 20), WARN, "500 MB", "enlarge"),
     ("disk_space", of_host(PG1, data_free_bytes=500 << 20), WARN, "databases take 1 GB", "enlarge"),
     ("unit_restart", of_host(PG1, restart="on-failure"), WARN, "=on-failure", "daemon-reload"),
