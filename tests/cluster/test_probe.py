@@ -344,5 +344,5 @@ async def test_slot_of_a_standby_that_has_not_streamed_shows_its_retained_wal(pa
     assert postgres.sql(standby, "select pg_last_wal_receive_lsn() is null;") == "t"
     standby_probe = probe(node(pair, standby))
     (slot,) = (await poll(standby_probe, is_primary=False)).server.slots
-    standby_probe.close()
+    await standby_probe.close()
     assert slot.retained_bytes > 0
