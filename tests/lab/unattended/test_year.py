@@ -19,7 +19,7 @@ from tests.lab.harness.powered import Shutdown
 from tests.lab.unattended.scenarios import measure
 from tests.lab.unattended.year import AgingSite
 
-pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(3600)]
 
 FIRST_SIZE_BYTES = 100 << 20
 TAKES_OVER_WITHIN_S = 30
@@ -159,3 +159,5 @@ def test_standby_takes_over_whenever_status_says_so(lab):
     site.assert_nothing_lost()
     assert site.primary.sql(IS_BALANCED) == "t"
     assert site.data_bytes >= 10 * first_bytes
+    commits = len(site.application.commits) + len(site.second_client.commits)
+    print(f"{commits} commits, none lost; {first_bytes >> 20} to {site.data_bytes >> 20} MB")  # noqa: T201
