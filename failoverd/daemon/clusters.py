@@ -44,9 +44,11 @@ from failoverd.core.state.daemon_restart import restore_machine
 from failoverd.core.state.events import (
     Command,
     Observed,
+    OperatorFailover,
     OperatorRestarts,
     OperatorSwitchover,
     Order,
+    Trigger,
 )
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, Starting, StateName, name_of
@@ -74,6 +76,7 @@ from failoverd.daemon.notifications import (
     keeper_notices,
     log_keeper_notice,
     log_verdict_notice,
+    refused_signal_notice,
     verdict_notice,
 )
 from failoverd.daemon.poll_schedule import SharedResources, sleep_until_beat
@@ -384,6 +387,9 @@ class Clusters:
             command = replace(command, next_starts=await supervisor.next_starts())
         refused = await supervisor.submit(command)
         self._audit.command(cluster, command, refused, clock.wall())
+        is_signal = isinstance(command, OperatorFailover) and command.trigger is Trigger.SIGNAL
+        if refused is not None and is_signal and supervisor.leadership.standing.leads:
+            self._notifications.note(refused_signal_notice(cluster, supervisor.machine, refused))
         return refused
 
     async def reload(self, by: str) -> str | None:

@@ -398,6 +398,15 @@ def end_to_end_notice(
     return message | _context(cluster, machine, entry, incident, clock.wall())
 
 
+def refused_signal_notice(cluster: str, machine: Machine, refusal: str) -> dict[str, Any]:
+    """Return the notification that SIGUSR1 has started no failover. Its sender gets no reply."""
+    sentence, advice = f"SIGUSR1 was refused: {refusal}", f"failoverd status --cluster {cluster}"
+    context = _context(cluster, machine, None, None, clock.wall())
+    return (
+        _message(NoticeKind.REFUSED, sentence, advice) | context | {"trigger": str(Trigger.SIGNAL)}
+    )
+
+
 def _message(kind: NoticeKind, sentence: str, advice: str) -> dict[str, Any]:
     return {"kind": str(kind), "sentence": on_one_line(sentence), "advice": advice or None}
 

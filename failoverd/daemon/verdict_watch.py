@@ -14,6 +14,16 @@ EVERY_S, UNSETTLED_EVERY_S = 5.0, 1.0
 UNNOTICED_S = 40.0
 """How long a failed leader can go unnoticed: the longest lease, and a margin."""
 
+OUTAGE_S = 16.0
+"""How long after its cause an outage is a problem of its own, with a margin of one verdict."""
+
+SETTLING_S = 30.0
+"""How long the end of a problem waits for others of its level, which may be its consequences."""
+
+_CAUSES_OF_OUTAGES = frozenset({Kind.PRIMARY, Kind.COMMITS_HANG, Kind.BLOCKED})
+_HIDING = _CAUSES_OF_OUTAGES | {Kind.FAILOVER, Kind.SPLIT_BRAIN, Kind.WRITES_DOWN}
+"""The problems during which the verdict leaves others out."""
+
 _WITH_OWN_END = frozenset({Kind.KEEPER, Kind.RELAXED})
 """The problems whose beginning and end have notifications of their own."""
 
@@ -29,13 +39,23 @@ def _is_news(key: Key) -> bool:
     return kind not in _WITH_OWN_BEGINNING and not has_own_notice
 
 
-def _patience_s(problem: Problem | None) -> float:
-    """Return how long a new problem, or the end of one, must last to be announced."""
-    if problem is not None and (problem.needs_operator or problem.kind is Kind.DISK_FULL):
+def _patience_s(problem: Problem | None, kinds: set[Kind]) -> float:
+    """Return how long a new problem, or the end of one, must last to be announced.
+
+    `kinds` are those of all present problems.
+    """
+    if problem is None:
+        return LASTING_S
+    if problem.kind in _CAUSES_OF_OUTAGES:
+        # If writes are down, one notification names both that and the cause. A cause that needs an
+        # operator has lasted for a while already.
+        return OUTAGE_S - LASTING_S if problem.needs_operator else OUTAGE_S
+    if problem.needs_operator or problem.kind is Kind.DISK_FULL:
         return 0.0
-    # An outage has lasted already. A daemon that was suspended only needs time for one poll.
-    is_outage = problem is not None and problem.kind is Kind.WRITES_DOWN
-    return UNSETTLED_EVERY_S if is_outage else LASTING_S
+    if problem.kind is Kind.WRITES_DOWN:
+        # An outage has lasted already. A daemon that was suspended only needs time for one poll.
+        return UNSETTLED_EVERY_S
+    return OUTAGE_S if kinds & _CAUSES_OF_OUTAGES else LASTING_S
 
 
 def _rank(levels: dict[Key, Level]) -> int:
@@ -68,7 +88,7 @@ class VerdictWatch:
         return False
 
     def has_changed(self, verdict: ClusterVerdict, now: float) -> bool:
-        """Return whether a new problem has lasted, or the level has stayed lower."""
+        """Return whether a new problem has lasted, or an announced one has stayed away."""
         problems = {
             (problem.kind, problem.subject, problem.needs_operator): problem
             for problem in verdict.problems
@@ -79,18 +99,18 @@ class VerdictWatch:
             gone = set()  # A problem may only be hidden, for example while the checks run.
         self._differs_since = {key: self._differs_since.get(key, now) for key in new | gone}
         waited_s = {key: now - since for key, since in self._differs_since.items()}
-        lasting = {key for key in waited_s if waited_s[key] >= _patience_s(problems.get(key))}
+        kinds = {problem.kind for problem in problems.values()}
+        lasting = {k for k in waited_s if waited_s[k] >= _patience_s(problems.get(k), kinds)}
         # A notification names all present problems, so none of them is news afterwards.
         present = {key: problem.level for key, problem in problems.items()}
         left = {key: level for key, level in self._told.items() if key not in lasting}
-        is_lower = _rank(left) < _rank(self._told)
-        has_changed = any(map(_is_news, lasting & new)) or (
-            is_lower and verdict.level.rank < _rank(self._told)
-        )
+        is_lower = max(_rank(left), verdict.level.rank) < _rank(self._told)
+        has_ended = kinds.isdisjoint(_HIDING) and any(waited_s[key] >= SETTLING_S for key in gone)
+        has_changed = any(map(_is_news, lasting & new)) or is_lower or has_ended
         if has_changed:
             self._told = present
-        else:  # A lower level stays to be announced once the whole verdict has reached it.
-            self._told = (self._told if is_lower else left) | {k: present[k] for k in lasting & new}
+        else:
+            self._told |= {key: present[key] for key in lasting & new}
         is_unsettled = new or gone or verdict.level is Level.CRITICAL
         self.due_at = now + (UNSETTLED_EVERY_S if is_unsettled else EVERY_S)
         return has_changed

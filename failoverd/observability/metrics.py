@@ -134,6 +134,8 @@ class ClusterMetrics:
     """The number of failovers in the journal, by trigger and outcome."""
     last_incident: tuple[str, str, str] | None = None
     """The number, trigger and outcome of the latest incident."""
+    last_cause: tuple[str, str] | None = None
+    """The primary and its diagnosis when the latest failover began. A switchover has none."""
     machine: Machine = field(default_factory=Machine)
     now: Now = _NO_TIME
     """The time at which the cluster state in `machine` was last updated."""
@@ -240,6 +242,8 @@ class ClusterMetrics:
             self._began = self.now.monotonic if doubt is None else doubt.since
             incident = after.incident
             self.last_incident = (str(incident.epoch), incident.trigger, UNDER_WAY)
+            if incident.trigger is not Trigger.SWITCHOVER:
+                self.last_cause = (before.memory.primary or "", incident.diagnosis)
         outcome = outcome_of(before, event, after)
         if outcome is None:
             return
@@ -554,6 +558,15 @@ def _problems(cluster: ClusterMetrics) -> Samples:
     return (((kind,), kind in present) for kind in Kind)
 
 
+def _node_problems(cluster: ClusterMetrics) -> Samples:
+    nodes = cluster.policy.nodes
+    present = {
+        (problem.subject if problem.subject in nodes else "", problem.kind)
+        for problem in cluster.verdict.problems
+    }
+    return _counted(dict.fromkeys(present, 1), (*nodes, ""), (Kind.DISK_FULL, Kind.REPLICATION))
+
+
 def _state(cluster: ClusterMetrics) -> Samples:
     machine = cluster.machine
     return _one_of(StateName, name_of(cluster.ongoing.block_of(machine) or machine.state))
@@ -613,6 +626,12 @@ METRICS = (
         "failoverd_problem", "gauge", ("kind",),
         "1 if the verdict has a problem of this kind.",
         _problems,
+    ),
+    Metric(
+        "failoverd_node_problem", "gauge", ("node", "kind"),
+        "1 if the verdict has a `disk_full` or `replication` problem on this node. An empty `node`"
+        " stands for failoverd's own disks, or for a WAL consumer that is not a node.",
+        _node_problems,
     ),
     Metric(
         "failoverd_state", "gauge", ("state",),
@@ -741,6 +760,12 @@ METRICS = (
         "1 for the latest incident, labelled with its ID for `failoverd report` and its outcome"
         " (`under_way` until it ends). Absent before the first incident.",
         lambda cluster: () if cluster.last_incident is None else ((cluster.last_incident, 1),),
+    ),
+    Metric(
+        "failoverd_last_failover_cause_info", "gauge", ("node", "diagnosis"),
+        "1 for the primary and its diagnosis when the latest failover began. Absent if none has"
+        " begun since the daemon started.",
+        lambda cluster: () if cluster.last_cause is None else ((cluster.last_cause, 1),),
     ),
     Metric(
         "failoverd_wal_lost_bytes", "gauge", (),

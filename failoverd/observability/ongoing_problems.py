@@ -165,7 +165,7 @@ class Ongoing:
     replaying: dict[NodeName, Progress] = field(default_factory=dict)
     """The progress of each standby that has not replayed all the WAL that it has received."""
     free_bytes: dict[NodeName | None, int] = field(default_factory=dict)
-    """The primary's free disk space, which not every probe of its host reports."""
+    """Each node's free disk space, which not every probe of its host reports."""
     _caught_up_at: dict[NodeName, Instant] = field(default_factory=dict)
     """When each standby was last seen streaming, with all of the primary's WAL replayed."""
     _writes: WriteWatch = field(default_factory=WriteWatch)
@@ -199,10 +199,10 @@ class Ongoing:
             _follow(self.replaying, node, replayed, received, report.began_at, limit_s)
             if server and server.streams and replayed and written and replayed >= written:
                 self._caught_up_at[node] = server.seen_at
-            if node != name:
-                self.free_bytes.pop(node, None)
-            elif facts is not None and facts.free_bytes is not None:
+            if facts is not None and facts.free_bytes is not None:
                 self.free_bytes[node] = facts.free_bytes
+            elif node != name and not report.host.look.ok:
+                self.free_bytes.pop(node, None)  # The loss of the host is a problem of its own.
         if primary is None or primary.waiting_xid is None:
             self._waiting = None
         elif self._waiting is None or self._waiting[0] != primary.waiting_xid:

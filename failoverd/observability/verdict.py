@@ -72,7 +72,7 @@ from failoverd.observability.synchronous_status import keeper_status
 from failoverd.text import as_sentence, capital, listed, size, span, they
 
 MIN_FREE_BYTES = 128 << 20
-"""The free space below which the primary has no room to grow."""
+"""The free space below which a server has no room to grow."""
 
 SILENT_S = 5.0
 """How long a standby may receive nothing although the primary has more WAL."""
@@ -240,7 +240,7 @@ def _further_problems(
     preview: FailoverPreview,
     known: Sequence[Problem],
 ) -> list[Problem]:
-    problems = [*_disk_problems(machine, ongoing), *_restart_problems(machine)]
+    problems = [*_disk_problems(machine, policy, ongoing), *_restart_problems(machine)]
     if _has_working_primary(machine):
         problems += _guarantee_problems(machine, policy, ongoing)
         problems += _standby_problems(machine, now, policy, ongoing)
@@ -418,12 +418,14 @@ def _hang_problem(machine: Machine, policy: Policy, obstacle: str) -> Problem:
     return Problem(Kind.COMMITS_HANG, Level.CRITICAL, sentence, detail=detail)
 
 
-def _disk_problems(machine: Machine, ongoing: Ongoing) -> Iterator[Problem]:
+def _disk_problems(machine: Machine, policy: Policy, ongoing: Ongoing) -> Iterator[Problem]:
     primary = machine.memory.primary
-    free_bytes = ongoing.free_bytes.get(primary)
-    if primary is not None and free_bytes is not None and free_bytes < MIN_FREE_BYTES:
-        sentence = f"The disk of the primary {primary} has {size(free_bytes)} free."
-        yield Problem(Kind.DISK_FULL, Level.CRITICAL, sentence, primary)
+    for node in sorted(policy.nodes, key=lambda name: (name != primary, name)):
+        if (free_bytes := ongoing.free_bytes.get(node, MIN_FREE_BYTES)) < MIN_FREE_BYTES:
+            sentence = f"The disk of {node} is nearly full."
+            if node == primary:
+                sentence = f"The disk of the primary {node} has {size(free_bytes)} free."
+            yield Problem(Kind.DISK_FULL, Level.CRITICAL, sentence, node)
 
 
 def _journal_problems(machine: Machine) -> Iterator[Problem]:
@@ -633,8 +635,8 @@ def _consumer_problems(machine: Machine, policy: Policy) -> Iterator[Problem]:
             sentence = f"The consumer of the slot {name} has not resumed on {primary}."
             drop = psql(f"select pg_drop_replication_slot('{name}')")
             detail = (
-                f"If the consumer cannot get its next WAL from {primary}, reset it and take a new"
-                f" base backup. If it is gone for good, run on {primary}: {drop}"
+                f"If the consumer of {name} cannot get its next WAL from {primary}, reset it and"
+                f" take a new base backup. If it is gone for good, run on {primary}: {drop}"
             )
         else:
             sentence = f"{primary} lacks the old primary's slot {name}."

@@ -71,6 +71,13 @@ def test_paused_replay_is_in_status_and_check_and_is_notified_once(watched):
     assert watched.notified(2)[1:] == [WELL]
 
 
+def test_refused_sigusr1_is_notified(watched):
+    watched.daemon.process.send_signal(signal.SIGUSR2)
+    watched.says("paused")
+    watched.daemon.process.send_signal(signal.SIGUSR1)
+    assert watched.notified(1)[0].startswith("SIGUSR1 was refused: ")
+
+
 def test_commit_that_waits_for_a_stalled_receiver_is_an_outage(watched):
     receiver = int(postgres.sql(watched.pair.standby, "select pid from pg_stat_wal_receiver"))
     commit = threading.Thread(target=postgres.sql, args=(watched.pair.primary, "create table t ()"))

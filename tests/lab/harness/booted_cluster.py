@@ -439,6 +439,14 @@ class FailoverdSite(Site):
         (self.lab.directory / "setup.txt").write_text(self.setup_output)
         assert result.returncode == 0, self.setup_output
 
+    def boot_empty_host(self) -> str:
+        """Boot pg3, to which root on the monitor can log in, and return its address."""
+        host = self.lab.connected(DebianServer("pg3", "192.0.2.13", self.lab.directory / "pg3"))
+        self.servers.append(host)
+        host.start_sshd(self.monitor.run(["ssh-keygen", "-yf", "/root/.ssh/id_ed25519"]).stdout)
+        self.monitor.run(["tee", "-a", "/root/.ssh/known_hosts"], input=host.known_hosts_line)
+        return host.address
+
     def reconfigure(self, settings: Mapping[str, Any]) -> None:
         file = self.monitor.etc / "config.yaml"
         document = merged(yaml.safe_load(file.read_text()), {"clusters": {CLUSTER: settings}})

@@ -8,7 +8,6 @@ import pytest
 
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.keeper import WAITING_COMMITS, keeper_name
-from tests.lab.harness.powered import DebianServer
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(400)]
 
@@ -26,15 +25,6 @@ def write_twice_max_size(site) -> None:
     for _ in range(8):
         site.primary.sql("select pg_switch_wal()")
         site.wait_for_writes(10)
-
-
-def boot_empty_host(site) -> str:
-    """Boot a host to which root on the monitor can log in, and return its address."""
-    host = site.lab.connected(DebianServer("pg3", "192.0.2.13", site.lab.directory / "pg3"))
-    site.servers.append(host)
-    host.start_sshd(site.monitor.run(["ssh-keygen", "-yf", "/root/.ssh/id_ed25519"]).stdout)
-    site.monitor.run(["tee", "-a", "/root/.ssh/known_hosts"], input=host.known_hosts_line)
-    return host.address
 
 
 def test_successor_outlasts_the_keepers_size_and_the_slot_and_the_old_primary_returns(lab):
@@ -67,7 +57,7 @@ def test_status_names_the_command_that_adds_a_second_copy(lab):
     assert "one usable copy of the data, on pg2. To add another: failoverd add HOST" in status
     assert "no space" not in status
 
-    site.monitor.failoverd("add", boot_empty_host(site), "--name", "pg3", "--yes", timeout_s=200)
+    site.monitor.failoverd("add", site.boot_empty_host(), "--name", "pg3", "--yes", timeout_s=200)
     site.wait(lambda: site.status()["coverage"]["host_loss"]["node"] == "pg3", "pg3 is ready", 60)
     assert "usable copy" not in site.monitor.failoverd_output("status")
 

@@ -35,6 +35,22 @@ def test_problems_that_appear_together_share_one_announcement():
     assert announced((3, DOWN), (57, DOWN, UNCOVERED), (5, UNCOVERED), (60,)) == [10, 75]
 
 
+def test_end_is_announced_although_a_warning_of_the_same_level_lasts():
+    warning = Problem(Kind.CHECK, Level.DEGRADED, "", "archiver")
+    periods = (30, warning), (30, warning, DOWN, UNCOVERED), (5, warning, UNCOVERED), (99, warning)
+    assert announced(*periods) == [10, 40, 90]
+
+
+def test_problem_that_an_outage_hides_has_not_ended():
+    assert announced((30, DOWN), (99, Problem(Kind.FAILOVER, Level.CRITICAL, ""))) == [10]
+
+
+def test_outage_that_begins_after_its_cause_was_announced_is_announced_too():
+    cut_off = Problem(Kind.PRIMARY, Level.CRITICAL, "")
+    outage = Problem(Kind.WRITES_DOWN, Level.CRITICAL, "")
+    assert announced((60, cut_off), (60, cut_off, outage)) == [16, 61]
+
+
 def test_later_problem_is_announced_at_the_same_level():
     assert announced((30, DOWN), (30, DOWN, replace(DOWN, subject="pg3"))) == [10, 40]
 
@@ -49,7 +65,7 @@ def test_full_disk_is_announced_at_once():
 
 
 def test_block_is_announced_once_when_it_comes_to_need_an_operator():
-    assert announced((10, BLOCKED), (60, replace(BLOCKED, needs_operator=True))) == [10]
+    assert announced((10, BLOCKED), (60, replace(BLOCKED, needs_operator=True))) == [16]
 
 
 def test_problem_with_notifications_of_its_own_is_not_announced_again():

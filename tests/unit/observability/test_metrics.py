@@ -68,6 +68,7 @@ def test_every_documented_metric_exists_at_startup():
         "failoverd_wal_at_risk_bytes",
         "failoverd_diverged_commits",
         "failoverd_diverged_wal_bytes",
+        "failoverd_last_failover_cause_info",
         "failoverd_last_incident_info",
         "failoverd_application_ok",
         "failoverd_read_pool_member",
@@ -298,6 +299,11 @@ def test_last_incident_info_has_only_the_latest_incident():
     assert [(item["incident"], item["outcome"]) for item in incidents(metrics)] == [
         ("1", "succeeded")
     ]
+
+
+def test_cause_of_the_last_failover_names_the_old_primary():
+    labels = frozenset({"cluster": "main", "node": "pg1", "diagnosis": "crashed"}.items())
+    assert served(told(failover()))["failoverd_last_failover_cause_info", labels] == 1
 
 
 class _ByTheLibrary(Collector):

@@ -153,6 +153,19 @@ def test_full_disk_is_critical_until_space_is_seen_again():
     assert "All is well" in verdict(cluster.sees(with_free(128 * MB), streaming()))
 
 
+def test_full_disk_of_a_standby_outlasts_a_crash_of_the_primary_but_not_the_loss_of_its_host():
+    def full_standby(name, at):
+        return replace(streaming()(name, at), host=with_free(0)(name, at).host)
+
+    cluster = pair().sees(healthy(), full_standby)
+    assert verdict(cluster).startswith("The disk of pg2 is nearly full.")
+    assert cluster.metric("node_problem", node=PG1, kind="disk_full") == 0
+    assert (
+        cluster.sees(dead(), full_standby).metric("node_problem", node=PG2, kind="disk_full") == 1
+    )
+    assert cluster.sees(dead(), gone()).metric("node_problem", node=PG2, kind="disk_full") == 0
+
+
 def test_managed_commits_that_became_asynchronous_are_not_well():
     cluster, synchronous = pair(MANAGED), healthy(sync="pg2", senders=(sender(PG2, "sync"),))
     assert "All is well" in verdict(

@@ -124,13 +124,15 @@ def test_outage_ends_with_the_first_evidence():
     assert cluster.status()["write_outage"] is None
 
 
-def test_outage_is_notified_during_a_pause():
-    cluster, watch, notified = paused(), VerdictWatch(), []
-    for second in range(1, 40):
-        cluster.sees(*(FAULTS["crash"] if second > 15 else (healthy(), streaming())))
-        if watch.has_changed(cluster.metrics.clusters["main"].verdict, cluster.at):
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("situation", ["automatic", "manual", "paused"])
+def test_outage_is_notified_once_and_within_16_s(situation, fault):
+    cluster, watch, notified = SITUATIONS[situation](), VerdictWatch(), []
+    for second in range(-14, 50):
+        cluster.sees(*(FAULTS[fault] if second > 0 else (healthy(), streaming())))
+        if watch.has_changed(cluster.metrics.clusters["main"].verdict, cluster.at) and second > 0:
             notified.append((second, pages(cluster)))
-    assert (31, True) in notified
+    assert notified in ([(15, True)], [(16, True)])
 
 
 @pytest.mark.parametrize(
