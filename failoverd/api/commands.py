@@ -22,13 +22,20 @@ from failoverd.api.rolling_restart import parse_flag, parse_program_report, pars
 from failoverd.api.routes import Source, application, cluster_of
 from failoverd.api.server import peer_of
 from failoverd.config.daemon_section import Daemon
+from failoverd.config.document import LONGEST, ConfigurationErrors
 from failoverd.config.files import read_token
 from failoverd.core.facts.cluster import Instant, NodeName, WallTime
 from failoverd.core.state import events
 from failoverd.core.state.events import Command, Order, Trigger
 from failoverd.core.state.hold import HoldPurpose
 from failoverd.observability import log
-from failoverd.observability.documents import Differences, Readiness, RestartPlan
+from failoverd.observability.documents import (
+    CandidateComparison,
+    Differences,
+    LoadedFile,
+    Readiness,
+    RestartPlan,
+)
 from failoverd.text import on_one_line
 
 ASKED_BY = web.RequestKey("asked_by", str)
@@ -84,6 +91,8 @@ class DaemonControl(Source, Protocol):
     async def check(self, cluster: str) -> Readiness: ...
     async def diff(self, cluster: str) -> Differences: ...
     async def reload(self, by: str) -> str | None: ...
+    async def loaded_file(self) -> LoadedFile: ...
+    async def compare(self, text: str) -> CandidateComparison: ...
     async def rehearsal(self, cluster: str, order: Order) -> Mapping[str, Any]: ...
     async def restart_plan(self, cluster: str, command: events.OperatorRestarts) -> RestartPlan: ...
 
@@ -101,6 +110,8 @@ def control_application(daemon: DaemonControl, *middlewares: Any) -> web.Applica
     app.add_routes(
         [
             web.post("/api/v1/reload", _reload),
+            web.get("/api/v1/configuration", _loaded_file),
+            web.post("/api/v1/configuration", _compare),
             web.post("/api/v1/clusters/{cluster}/rehearsal", _dry_run),
             web.post("/api/v1/clusters/{cluster}/check", _check),
             web.post("/api/v1/clusters/{cluster}/diff", _diff),
@@ -151,6 +162,25 @@ async def _check(request: web.Request) -> web.Response:
 async def _diff(request: web.Request) -> web.Response:
     """Compare each standby with the primary now. Changes nothing."""
     return web.json_response(await request.app[DAEMON].diff(cluster_of(request)))
+
+
+async def _loaded_file(request: web.Request) -> web.Response:
+    return web.json_response(await request.app[DAEMON].loaded_file())
+
+
+async def _compare(request: web.Request) -> web.Response:
+    """Compare the text of a configuration file with the running configuration. Changes nothing."""
+    raw = await request.clone(client_max_size=2 * LONGEST).read()
+    try:
+        body = json.loads(raw)
+    except (ValueError, RecursionError):
+        body = None
+    if not (isinstance(body, dict) and isinstance(text := body.get("text"), str)):
+        return _answer("bad request: expected a JSON object with the field text", 400)
+    try:
+        return web.json_response(await request.app[DAEMON].compare(text))
+    except ConfigurationErrors as errors:
+        return _answer(f"bad request: {errors}", 400)
 
 
 async def _body(request: web.Request) -> dict[str, Any]:

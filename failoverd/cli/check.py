@@ -12,8 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import click
 
-from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
-from failoverd.cli.context import EXIT_REFUSED, HTTP_FAILED, Context, fail
+from failoverd.cli.client import OtherDaemon, Remote, TimedOut, Unreachable, ask
+from failoverd.cli.context import EXIT_REFUSED, EXIT_USAGE, HTTP_FAILED, Context, fail
 from failoverd.observability.documents import CheckResult, Readiness, Status
 from failoverd.text import they
 
@@ -39,13 +39,38 @@ AT_ONCE = 100
     is_flag=True,
     help="Also list the checks that passed, and the worst-case outage for each kind of fault.",
 )
+@click.option(
+    "--config-only",
+    is_flag=True,
+    help="Only validate the file's text, and show how it differs from the running configuration.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.option("--results-only", is_flag=True, hidden=True, help="Used by setup.")
 @click.pass_obj
 def check(
-    obj: Context, *, direct: bool, everything: bool, as_json: bool, results_only: bool
+    obj: Context,
+    *,
+    direct: bool,
+    everything: bool,
+    config_only: bool,
+    as_json: bool,
+    results_only: bool,
 ) -> None:
     """Check the configuration and whether a failover would work now. Changes nothing."""
+    if config_only:
+        from failoverd.cli.check_config import check_config
+
+        if direct or everything:
+            fail("--config-only cannot be used with --direct or --all", EXIT_USAGE)
+        check_config(obj, as_json=as_json)
+    _check_clusters(
+        obj, direct=direct, everything=everything, as_json=as_json, results_only=results_only
+    )
+
+
+def _check_clusters(
+    obj: Context, *, direct: bool, everything: bool, as_json: bool, results_only: bool
+) -> None:
     configuration = obj.configuration()
     echo = click.echo if not as_json else lambda _: None
     if not results_only:
@@ -53,6 +78,7 @@ def check(
     obj.warn_of_pitfalls(configuration)
     if obj.wanted is not None and obj.wanted not in configuration.clusters:
         fail(f"unknown cluster {obj.wanted}")
+    direct = direct or isinstance(obj.daemon, OtherDaemon)
     running = {} if direct else _status_of_daemon(obj.daemon)
 
     fix = "failoverd reload" if running else "systemctl start failoverd"
@@ -120,6 +146,8 @@ def _fresh_status(
         fail(f"the daemon could not run the checks (HTTP {http_status}); see its log")
     _, status = ask(obj.daemon, "GET", f"/api/v1/clusters/{name}")
     source = f"{name}: checked by the running daemon (use --direct to check from this host)"
+    if isinstance(obj.daemon, Remote):
+        source = f"{name}: checked by the daemon at {obj.daemon.url}, with its own configuration"
     verdict, forecast = verdict_of(status, document)
     return list(filter(None, [source if names_source else "", forecast])), document, verdict
 
@@ -133,7 +161,7 @@ def verdict_of(status: Status, document: Readiness) -> tuple[str, str]:
     return verdict, forecast
 
 
-def _status_of_daemon(daemon: str | Remote) -> dict[str, Status]:
+def _status_of_daemon(daemon: str | Remote | OtherDaemon) -> dict[str, Status]:
     """Return the daemon's status of each cluster, or nothing if no daemon responds."""
     try:
         status, body = ask(daemon, "GET", "/api/v1/clusters")

@@ -14,6 +14,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from failoverd.config.default_paths import CONTROL_SOCKET, own_socket
+from failoverd.observability.documents import LoadedFile
 
 DEFAULT_CONFIG = "/etc/failoverd/config.yaml"
 
@@ -35,6 +36,13 @@ class Remote:
     ca_file: str | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class OtherDaemon:
+    """Stands for a local daemon that runs with another configuration file. It is never asked."""
+
+    file: str
+
+
 def remote(url: str, token_file: str | None, ca_file: str | None) -> Remote:
     """Build a `Remote`. Raise ValueError if the URL or the token file is invalid."""
     from failoverd.config.files import read_token
@@ -50,16 +58,16 @@ def remote(url: str, token_file: str | None, ca_file: str | None) -> Remote:
     return Remote(url, token, ca_file)
 
 
-def socket_path(config: str | None, given: str | None) -> str:
+def socket_path(config: str | None, given: str | None, text: str | None = None) -> str:
     """Return the path of the daemon's control socket.
 
     It comes from the first of these that is set: --socket, $FAILOVERD_SOCKET, `control_socket` in
-    the configuration, and the default.
+    the configuration, and the default. `text` is the configuration, if it has been read.
     """
     if given or os.environ.get("FAILOVERD_SOCKET"):
         return given or os.environ["FAILOVERD_SOCKET"]
     try:
-        text = Path(config_path(config)).read_text(encoding="utf-8")
+        text = Path(config_path(config)).read_text(encoding="utf-8") if text is None else text
     except (OSError, UnicodeDecodeError):
         text = ""
     return (_configured_socket(text) if "control_socket" in text else None) or _default_socket()
@@ -95,8 +103,19 @@ def config_path(given: str | None) -> str:
     return given or os.environ.get("FAILOVERD_CONFIG") or DEFAULT_CONFIG
 
 
+def is_loaded_file(config: str, loaded: LoadedFile) -> bool:
+    """Return whether a path names the file with which the daemon runs."""
+    if os.path.realpath(config) == os.path.realpath(loaded["file"]):
+        return True
+    try:
+        status = Path(config).stat()
+    except OSError:
+        return False
+    return loaded["identity"] == [status.st_dev, status.st_ino]
+
+
 def ask(
-    daemon: str | Remote,
+    daemon: str | Remote | OtherDaemon,
     method: str,
     where: str,
     body: dict[str, Any] | None = None,
@@ -108,6 +127,8 @@ def ask(
 
     Raise Unreachable or TimedOut if the daemon does not respond.
     """
+    if isinstance(daemon, OtherDaemon):
+        raise Unreachable(f"no daemon runs with {daemon.file}")
     payload = None if body is None else json.dumps(body)
     headers = {"Content-Type": "application/json", "Accept": accept}
     connection = http.client.HTTPConnection("localhost")

@@ -14,7 +14,17 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 import click
 
 from failoverd import changes
-from failoverd.cli.client import Remote, TimedOut, Unreachable, ask, config_path, socket_path
+from failoverd.cli.client import (
+    DEFAULT_CONFIG,
+    OtherDaemon,
+    Remote,
+    TimedOut,
+    Unreachable,
+    ask,
+    config_path,
+    is_loaded_file,
+    socket_path,
+)
 from failoverd.observability.documents import OfferedCommand, Status
 from failoverd.observability.step_lines import to_do_lines
 from failoverd.text import listed
@@ -28,7 +38,7 @@ HTTP_REFUSED = range(400, 500)
 NO_ACTS = (404, 405)
 QUERIES = ("check", "diff", "rehearsal", "restart-plan")
 """The POST routes that change nothing."""
-POLL_S = 0.2
+POLL_S, IDENTIFY_S = 0.2, 3.0
 
 
 class Context:
@@ -40,12 +50,45 @@ class Context:
         socket: str | None,
         cluster: str | None,
         there: Remote | None = None,
+        *,
+        reads_file: bool = False,
     ) -> None:
         self.config = config_path(config)
-        self.daemon = there or socket_path(self.config, socket)
+        self._socket, self._remote = socket, there
+        self._is_about_file = reads_file or bool(config or os.environ.get("FAILOVERD_CONFIG"))
         self._is_default = there is None and not (socket or os.environ.get("FAILOVERD_SOCKET"))
         self.wanted = cluster
         self.yes, self.wait, self.timeout_s = False, True, 0.0
+
+    def address_for(self, text: str | None = None) -> str | Remote:
+        """Return where the daemon listens, whichever file it runs with. `text` is the file's."""
+        return self._remote or socket_path(self.config, self._socket, text)
+
+    @functools.cached_property
+    def daemon(self) -> str | Remote | OtherDaemon:
+        """The daemon to ask. One that runs with another file than the command's counts as none.
+
+        Its answers would otherwise pass for results about that file, and commands would reach a
+        cluster that the operator did not mean.
+        """
+        address = self.address_for()
+        if isinstance(address, Remote) or not self._is_about_file:
+            return address
+        try:
+            status, loaded = ask(address, "GET", "/api/v1/configuration", None, IDENTIFY_S)
+        except (Unreachable, TimedOut):
+            return address
+        if status != 200 or "file" not in loaded:
+            if self.config != DEFAULT_CONFIG and status == 404:
+                warning = f"the daemon is too old to confirm that it runs with {self.config}"
+                click.echo(f"WARNING: {warning}", err=True)
+            return address
+        if is_loaded_file(self.config, loaded):
+            return address
+        click.echo(
+            f"The daemon on {address} runs with {loaded['file']}, so it is not used.", err=True
+        )
+        return OtherDaemon(self.config)
 
     def ask(
         self, method: str, where: str, body: dict[str, Any] | None = None, timeout_s: float = 10.0
@@ -80,7 +123,7 @@ class Context:
         try:
             Path(self.config).stat()
         except FileNotFoundError:
-            if self._is_default:
+            if self._is_default and not isinstance(self.daemon, OtherDaemon):
                 return (
                     f"failoverd is not set up yet: there is no {self.config}.\n"
                     "To set it up: failoverd setup HOST..."

@@ -66,6 +66,10 @@ ELSEWHERE = {
 """Maps commands of patronictl, repmgr and pg_autoctl to the failoverd command to suggest."""
 
 
+READ_THE_FILE = frozenset({"check", "setup", "add", "remove", "set", "accept", "host-program"})
+"""The commands that act on the configuration file's content, even if -c is not given."""
+
+
 class CommandGroup(click.Group):
     def main(self, args: Sequence[str] | None = None, *more: Any, **options: Any) -> Any:
         global_options, rest = split_global_options(sys.argv[1:] if args is None else args)
@@ -152,7 +156,10 @@ def cli(
         daemon = None if url is None else remote(url, token_file, ca_file)
     except ValueError as error:
         fail(str(error), EXIT_USAGE)
-    context.obj = Context(config, socket, cluster, daemon)
+    reads_file = context.invoked_subcommand in READ_THE_FILE
+    if config and url and not reads_file:
+        click.echo(f"WARNING: the daemon at {url} uses its own file, not {config}", err=True)
+    context.obj = Context(config, socket, cluster, daemon, reads_file=reads_file)
 
 
 @cli.command()

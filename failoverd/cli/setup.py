@@ -151,6 +151,7 @@ def start_gate() -> None:
 def _disable_unit(here: Shell, unit: str) -> None:
     from failoverd.host_program.program import utilities_for
 
+    begin_change()
     script = f"systemctl disable --now {shell_word(unit)}; sync_unit_links"
     here.run(utilities_for(script) + script)
 
@@ -164,7 +165,6 @@ def _end_daemon(obj: Context, here: Shell, state_dir: Path | None) -> None:
     from failoverd.api.server import peer_of
     from failoverd.setup.hosts import SetupError
 
-    begin_change()
     try:
         _, body = ask(obj.daemon, "GET", "/api/v1/clusters")
     except (Unreachable, TimedOut) as error:

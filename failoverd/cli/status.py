@@ -22,6 +22,7 @@ from failoverd.cli.context import Context, drill_notes
 from failoverd.observability.documents import Readiness, Status
 from failoverd.observability.headline import (
     WELL,
+    clock_time,
     end_to_end_notes,
     node_notes,
     read_routing_notes,
@@ -45,6 +46,9 @@ def status_screen(status: Status) -> str:
         *_targets(status),
     ]
     lines += [*_problem_lines(status), *_scheduled_lines(status)]
+    if signal := status.get("refused_signal"):
+        when = clock_time(signal["at"])
+        lines.append(f"{signal['signal']} was refused at {when}: {signal['reason']}")
     lines += [site["sentence"] for site in status.get("sites", {}).values()]
     for slot in status.get("logical_slots", {}).values():
         lines += [slot["sentence"], *(f"  fix: {fix}" for fix in slot["fixes"])]

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
+from failoverd.cli.client import TimedOut, Unreachable, ask
 from failoverd.cli.context import Context
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.keeper import KEEPER
@@ -23,7 +23,7 @@ DAEMON_S = 3.0
 
 def report_hang_without_daemon(obj: Context) -> None:
     """If the daemon does not answer, print a line for each managed primary whose commits hang."""
-    if isinstance(obj.daemon, Remote):
+    if not isinstance(obj.daemon, str):
         return
     try:
         ask(obj.daemon, "GET", "/healthz", timeout_s=DAEMON_S)

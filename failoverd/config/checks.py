@@ -351,13 +351,34 @@ def _check_certificates(
 
 def _check_programs_and_secrets(value: Any, at: Place) -> Iterator[Problem]:
     """Check recursively that programs are executable and that secret files are private."""
-    if isinstance(value, Secret) and value.file is not None:
-        if problem := file_problem(value.file, private=True):
-            yield at, problem
-    elif isinstance(value, models.Agent):
-        yield from _check_program(value.path, (*at, "path"))
-    elif isinstance(value, models.OwnCommand | RedirectCommand | NotifyCommand):
-        yield from _check_program(Path(value.argv[0]), (*at, "argv"))
+    for place, part in _parts(value, at):
+        has_file = isinstance(part, Secret) and part.file is not None
+        if has_file and (problem := file_problem(part.file, private=True)):
+            yield place, problem
+    for place, program in _programs(value, at):
+        if program.is_absolute() and not (program.is_file() and os.access(program, os.X_OK)):
+            advice = "install it, or write another path"
+            yield place, f"{program} is not executable by this user; {advice}"
+
+
+def check_paths(configuration: models.Configuration) -> Iterator[Problem]:
+    """Check that programs are given by absolute paths, without looking for them."""
+    for place, program in _programs(configuration, ()):
+        if not program.is_absolute():
+            yield place, f"{program} is not an absolute path; write a path that begins with /"
+
+
+def _programs(value: Any, at: Place) -> Iterator[tuple[Place, Path]]:
+    for place, part in _parts(value, at):
+        if isinstance(part, models.Agent):
+            yield (*place, "path"), part.path
+        elif isinstance(part, models.OwnCommand | RedirectCommand | NotifyCommand):
+            yield (*place, "argv"), Path(part.argv[0])
+
+
+def _parts(value: Any, at: Place) -> Iterator[tuple[Place, Any]]:
+    """Yield a value and everything that it contains, each with the path of its key."""
+    yield at, value
     children: Iterable[tuple[str | int, Any]] = ()
     if isinstance(value, Section):
         children = value
@@ -366,14 +387,8 @@ def _check_programs_and_secrets(value: Any, at: Place) -> Iterator[Problem]:
     elif isinstance(value, dict):
         children = value.items()
     for key, child in children:
-        yield from _check_programs_and_secrets(child, (*at, key))
-
-
-def _check_program(program: Path, place: Place) -> Iterator[Problem]:
-    if not program.is_absolute():
-        yield place, f"{program} is not an absolute path; write a path that begins with /"
-    elif not (program.is_file() and os.access(program, os.X_OK)):
-        yield place, f"{program} is not executable by this user; install it, or write another path"
+        if isinstance(child, Section | list | dict):
+            yield from _parts(child, (*at, key))
 
 
 def _files(settings: models.Node) -> Iterator[tuple[str, str, Path | None, bool]]:

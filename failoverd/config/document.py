@@ -105,9 +105,9 @@ class Document:
         self.messages.append(self.message(place, text, position))
 
 
-def read(file: Path) -> Document:
-    """Parse the file, and raise ConfigurationErrors if it is unreadable or not YAML."""
-    text = as_yaml(_text(file))
+def read(file: Path, text: str | None = None) -> Document:
+    """Parse the file or its `text`. Raises ConfigurationErrors if it is unreadable or not YAML."""
+    text = as_yaml(read_text(file) if text is None else text)
     document = Document(file)
     try:
         root = yaml.compose(text, Loader=yaml.SafeLoader)
@@ -137,7 +137,7 @@ def _fatal_error(file: Path, position: tuple[int, int], text: str) -> Configurat
     return ConfigurationErrors([Message(file, *position, "", text)])
 
 
-def _text(file: Path) -> str:
+def read_text(file: Path) -> str:
     try:
         with file.open("rb") as stream:
             raw = stream.read(LONGEST + 1)

@@ -183,9 +183,12 @@ Each pass drops at least one level of nesting, and the configuration is not deep
 """
 
 
-def load(file: Path, *, check_files: bool = True) -> Configuration:
-    """Return the validated configuration, or raise ConfigurationErrors with all errors."""
-    document = read(file)
+def load(file: Path, *, check_files: bool = True, text: str | None = None) -> Configuration:
+    """Return the validated configuration, or raise ConfigurationErrors with all errors.
+
+    Without `check_files`, the verdict depends only on the text, and not on the files that it names.
+    """
+    document = read(file, text)
     messages = list(document.messages)
     if not isinstance(document.data, dict):
         message = "the file must be a mapping at the top level; write clusters:"
@@ -202,12 +205,12 @@ def load(file: Path, *, check_files: bool = True) -> Configuration:
         messages += invalid
         configuration = _well_formed_part(document.data)
     if configuration is not None:
-        problems = list(checks.check_together(configuration))
+        problems = [*checks.check_together(configuration), *checks.check_paths(configuration)]
         if check_files:
             problems += checks.check_files(configuration)
-        for place, text in dict.fromkeys(problems):
+        for place, problem in dict.fromkeys(problems):
             if not any(place[: len(prefix)] == prefix for prefix in reported):
-                messages.append(document.message(place, text))
+                messages.append(document.message(place, problem))
     if configuration is None or messages:
         raise ConfigurationErrors(messages)
     return _with_user_paths(configuration)

@@ -13,7 +13,7 @@ ZERO_PRIORITY = (
 )
 
 
-def pitfalls(configuration: Configuration, file: Path) -> list[str]:
+def pitfalls(configuration: Configuration, file: Path, text: str | None = None) -> list[str]:
     """Return a warning for each valid setting that is probably a mistake.
 
     Each warning has the setting's position in the file and the fix.
@@ -27,7 +27,7 @@ def pitfalls(configuration: Configuration, file: Path) -> list[str]:
     if not places:
         return []
     try:
-        document = read(file)
+        document = read(file, text)
     except ConfigurationErrors:  # The file has changed since it was loaded.
         return [f"{file}: {'.'.join(place)}: {ZERO_PRIORITY}" for place in places]
     return [str(document.message(place, ZERO_PRIORITY)) for place in places]

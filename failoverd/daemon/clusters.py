@@ -52,6 +52,7 @@ from failoverd.core.state.events import (
 )
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, Starting, StateName, name_of
+from failoverd.daemon import candidate_file
 from failoverd.daemon.audit_log import Audit
 from failoverd.daemon.cluster_tasks import ClusterTasks, Work, start_times
 from failoverd.daemon.configuration_changes import (
@@ -92,9 +93,12 @@ from failoverd.keeper.standing_order import order_file, withdraw_orders
 from failoverd.observability import log
 from failoverd.observability.differences import differences_document
 from failoverd.observability.documents import (
+    CandidateComparison,
     Differences,
+    LoadedFile,
     Readiness,
     RecentSeries,
+    RefusedSignal,
     RestartPlan,
     Status,
 )
@@ -121,6 +125,9 @@ JOURNAL_STEP_S, JOURNAL_PAUSE_S = 0.05, 10.0
 
 FRESH_PROBES_S = 3.0
 """How long a reload waits for the probes to show that an operator has just undone a setting."""
+
+REFUSED_SIGNAL_S = 3600.0
+"""How long the status shows that a signal was refused."""
 
 STALLED_S = 30.0
 READINESS = "readiness"
@@ -162,6 +169,7 @@ class Clusters:
             self._register(self._create_supervisor(name, section))
         self._tasks = ClusterTasks(self._forget_removed_cluster)
         self._stopping = False
+        self._refused_signals: dict[str, RefusedSignal] = {}
         self._leaving: dict[str, Cluster] = {}
         self._reloading = asyncio.Lock()
 
@@ -392,6 +400,37 @@ class Clusters:
             self._notifications.note(refused_signal_notice(cluster, supervisor.machine, refused))
         return refused
 
+    def note_signal(self, cluster: str, signal: str, refused: str | None) -> None:
+        """Keep a signal's refusal for the status, because its sender gets no answer."""
+        self._refused_signals.pop(cluster, None)
+        if refused is not None:
+            at = clock.wall()
+            self._refused_signals[cluster] = {"signal": signal, "reason": refused, "at": at}
+
+    async def loaded_file(self) -> LoadedFile:
+        return await asyncio.to_thread(candidate_file.loaded_file, self._path)
+
+    async def compare(self, text: str) -> CandidateComparison:
+        """Return what a reload of this text would do. Raises ConfigurationErrors."""
+        candidate = await asyncio.to_thread(load, Path("text"), check_files=False, text=text)
+        file_errors = await asyncio.to_thread(candidate_file.file_errors, text)
+        async with self._reloading:
+            running = self._configuration
+            removals = await asyncio.to_thread(self._records.removals, candidate)
+            machines = {name: self.machine_of(name) for name in running.clusters}
+            same_daemon = candidate.model_copy(update={"daemon": running.daemon})
+            refusals = (
+                file_errors,
+                self._reload_refusal(same_daemon, changes(running, candidate)),
+                why_not_dropped(removals, running, candidate, machines),
+            )
+        return {
+            "file": str(self._path.absolute()),
+            "differences": await asyncio.to_thread(candidate_file.differences, running, candidate),
+            "needs_restart": candidate.daemon != running.daemon,
+            "reload_refusal": "\n".join(filter(None, refusals)) or None,
+        }
+
     async def reload(self, by: str) -> str | None:
         """Reload the configuration atomically. Return None, or the reason for rejecting it."""
         async with self._reloading:
@@ -505,6 +544,9 @@ class Clusters:
             document["readers"] = readers
         if end_to_end := supervisor.end_to_end.status():
             document["end_to_end"] = end_to_end
+        signal = self._refused_signals.get(cluster)
+        if signal and now.wall - signal["at"] < REFUSED_SIGNAL_S:
+            document["refused_signal"] = signal
         return {**document, "leadership": leadership_document(standing)}
 
     def status_lines(self) -> list[str]:

@@ -262,21 +262,23 @@ class Service:
     async def _fail_over(self) -> None:
         names = self._clusters.clusters()
         if len(names) != 1:
-            log.logger().error(
-                "SIGUSR1 is ignored with several clusters, because it cannot say which one to fail"
-                " over; run: failoverd failover --cluster NAME"
-            )
+            why = "it cannot say which one to fail over; run: failoverd failover --cluster NAME"
+            log.logger().error(f"SIGUSR1 is ignored with several clusters, because {why}")
+            for name in names:
+                self._clusters.note_signal(
+                    name, "SIGUSR1", f"there are several clusters, and {why}"
+                )
             return
         command = OperatorFailover(Trigger.SIGNAL, "SIGUSR1")
-        self._log_refusal("SIGUSR1", await self._clusters.submit(names[0], command))
+        self._note_result(names[0], "SIGUSR1", await self._clusters.submit(names[0], command))
 
     async def _pause_or_resume(self) -> None:
         for name, supervisor in tuple(self._clusters.supervisors.items()):
             paused = supervisor.machine.paused_by is not None
             command = OperatorResume("SIGUSR2") if paused else OperatorPause("SIGUSR2")
-            self._log_refusal("SIGUSR2", await self._clusters.submit(name, command))
+            self._note_result(name, "SIGUSR2", await self._clusters.submit(name, command))
 
-    @staticmethod
-    def _log_refusal(signal_name: str, refused: str | None) -> None:
+    def _note_result(self, cluster: str, signal_name: str, refused: str | None) -> None:
+        self._clusters.note_signal(cluster, signal_name, refused)
         if refused is not None:
             log.logger().warning(f"{signal_name} was refused: {refused}")

@@ -58,6 +58,39 @@ class Differences(TypedDict):
     standbys: dict[str, StandbyDifferences]
 
 
+class LoadedFile(TypedDict):
+    """The configuration file with which the daemon runs."""
+
+    file: str
+    identity: list[int] | None
+    """The file's device and inode numbers, or None if it is gone."""
+
+
+class ConfigurationDifference(TypedDict):
+    """A key that a candidate file writes differently. A value is None if it is not written."""
+
+    key: str
+    running: str | None
+    candidate: str | None
+    needs_restart: bool
+
+
+class CandidateComparison(TypedDict):
+    """What installing a candidate file would mean for the running daemon."""
+
+    file: str
+    differences: list[ConfigurationDifference]
+    needs_restart: bool
+    reload_refusal: str | None
+    """Why a reload would be refused now, apart from `needs_restart`."""
+
+
+class RefusedSignal(TypedDict):
+    signal: str
+    reason: str
+    at: float
+
+
 class WorstCaseOutage(TypedDict):
     """The longest outage to expect for one kind of fault."""
 
@@ -693,6 +726,8 @@ class Status(TypedDict):
     logical_slots: NotRequired[dict[str, LogicalSlotStatus]]
     sites: NotRequired[dict[str, SiteStatus]]
     leadership: NotRequired[LeadershipSummary]
+    refused_signal: NotRequired[RefusedSignal]
+    """The last SIGUSR1 or SIGUSR2, if it was refused within the last hour."""
 
 
 class RecentSeries(TypedDict):

@@ -10,8 +10,10 @@ from click.shell_completion import get_completion_class
 from failoverd.cli.main import cli
 
 SIGNALS = {
-    "SIGUSR1": "Fail over now. With several clusters this is refused; use failoverd failover.",
-    "SIGUSR2": "Pause failovers, or resume them if paused. A pause survives restarts.",
+    "SIGUSR1": "Fail over now. A pause or a second cluster is among the reasons for a refusal."
+    " The sender gets no result, but failoverd status shows a refusal for an hour.",
+    "SIGUSR2": "Pause failovers, or resume them if paused. A pause survives restarts. A second"
+    " signal undoes the first, so scripts should use failoverd pause and failoverd resume.",
     "SIGHUP": "Reload the whole configuration or none of it. Deferred during a failover.",
     "SIGTERM": "Stop. A failover in progress, from fencing to confirmation, is finished first.",
     "SIGINT": "Like SIGTERM. Under systemd, the dead-man switch stays armed for a restart.",

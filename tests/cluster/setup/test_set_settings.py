@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import json
 import os
 import re
 import shlex
@@ -98,6 +99,24 @@ def test_commands_of_the_manual_set_and_reset(site):
     site.wait_for_value("search_path", '"$user", shop, public')
     site.set(*shlex.split(resetting)[2:])
     site.wait_for_value("work_mem", "4MB")
+
+
+def test_repeat_changes_only_a_server_that_lacks_the_value(site):
+    def changed(*options):
+        result = site.run("set", "--yes", "--json", "work_mem=7MB", "--reset", "a.b", *options)
+        assert result.exit_code == 0, result.output
+        return json.loads(result.stdout)["changed"]
+
+    before = site.entries()
+    assert (changed("--dry-run"), site.entries()) == (True, before)
+    assert [changed(), changed(), changed("--dry-run")] == [True, False, False]
+    # The file has the value, but the server has not read it.
+    postgres.sql(site.pair.standby, "alter system set work_mem = '9MB'")
+    postgres.sql(site.pair.standby, "select pg_reload_conf()")
+    wait_until(lambda: postgres.sql(site.pair.standby, "show work_mem") == "9MB", 20, "it is set")
+    postgres.sql(site.pair.standby, "alter system set work_mem = '7MB'")
+    assert "Changed pg2." in site.set("work_mem=7MB")
+    site.wait_for_value("work_mem", "7MB")
 
 
 def test_values_are_text_and_survive_alter_system(site):

@@ -57,6 +57,10 @@ class SimulatedContext(Context):
     def poll(self) -> Status:
         return read_status(self._simulated)
 
+    def act(self, verb: str, body: dict[str, Any], accepted: str = "", **_: object) -> bool:
+        """Count a step as refused even if it only repeats a state, unless it was once needed."""
+        return super().act(verb, body, accepted)
+
     def ask(
         self, method: str, where: str, body: dict[str, Any] | None = None, timeout_s: float = 10.0
     ) -> tuple[int, Any]:
