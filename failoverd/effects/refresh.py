@@ -51,6 +51,11 @@ async def _refresh_limit(attempt: Attempt) -> str:
             f"Terminated the WAL sender of the slot {listed(slots)} on {attempt.name}: it exceeded"
             " max_slot_wal_keep_size, and blocked a checkpoint"
         )
+    if answer.field("verdict") == "removed":
+        return (
+            f"Removed failoverd's max_slot_wal_keep_size on {attempt.name}, because it overrode the"
+            " one in the server's configuration files"
+        )
     if (limit_mb := answer.number("slots_keep_mb")) is None:
         return f"max_slot_wal_keep_size on {attempt.name} was left as it is"
     return (

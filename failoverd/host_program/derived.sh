@@ -5,6 +5,15 @@
 # copy treat it like postgresql.auto.conf (is_of_this_node).
 LIMIT_RECORD=max_slot_wal_keep_size.record
 
+BACKLOG_MB="(select greatest(max(case when pg_is_in_recovery() then pg_last_wal_replay_lsn()
+	else pg_current_wal_lsn() end - restart_lsn), 0)::int8 >> 20 from pg_replication_slots where wal_status <> 'lost')"
+
+# Whether the server has loaded a limit from a file that postgresql.auto.conf overrides. PostgreSQL does
+# not validate an overridden value, and would not start with an invalid one.
+OPERATORS_LIMIT="exists (select from pg_file_settings f where lower(f.name) = 'max_slot_wal_keep_size'
+	and f.sourcefile not like '%/postgresql.auto.conf' and f.setting ~ '^(-1|[0-9]+ *([kMGT]B)?)\$'
+	and (pg_stat_file(f.sourcefile, true)).modification <= pg_conf_load_time())"
+
 # read_slot_limit SECONDS: set SLOT_LIMIT, SLOT_BACKLOG and SLOT_ROOM in megabytes. SLOT_LIMIT is -1
 # if there is no limit yet. Fail if an operator has set max_slot_wal_keep_size, even to -1. The
 # record's draft counts as well, because a change may have been interrupted.
@@ -13,12 +22,19 @@ read_slot_limit() {
 	for record in "$DATA/$LIMIT_RECORD" "$DATA/$LIMIT_RECORD.new"; do
 		{ read -r recorded <"$record"; } 2>/dev/null && is_number "$recorded" && own_limits="$own_limits $recorded"
 	done
-	limit_row=$(echo "select setting, (select greatest(max(case when pg_is_in_recovery() then pg_last_wal_replay_lsn()
-		  else pg_current_wal_lsn() end - restart_lsn), 0)::int8 >> 20 from pg_replication_slots where wal_status <> 'lost')
+	limit_row=$(echo "select setting, $BACKLOG_MB, (select setting from pg_settings where name = 'max_wal_size'), $OPERATORS_LIMIT
 		from pg_settings where name = 'max_slot_wal_keep_size' and (source = 'default'
 		  or setting = any(string_to_array('$own_limits', ' ')) and sourcefile like '%/postgresql.auto.conf')" | sql "$1") || return 1
-	SLOT_LIMIT=${limit_row%|*} SLOT_BACKLOG=${limit_row#*|}
-	is_number "$SLOT_BACKLOG" && SLOT_ROOM=$(slot_room_mb "$DATA/pg_wal")
+	IFS='|'
+	# shellcheck disable=SC2086 # split into fields
+	set -- $limit_row
+	unset IFS
+	[ "$#" = 4 ] && is_number "$2" && is_number "$3" && SLOT_ROOM=$(slot_room_mb "$DATA/pg_wal") || return 1
+	SLOT_LIMIT=$1 SLOT_BACKLOG=$2 HIDES_OPERATORS_LIMIT=$4
+	# If the tables grow as fast as the WAL, a backlog never gets half of the free space before the disk
+	# is full. So a reserve does not count as free. It must last until a checkpoint ends the slot.
+	reserve_mb=$(($2 / 2 < $3 * 4 ? $2 / 2 : $3 * 4))
+	SLOT_ROOM=$((SLOT_ROOM - reserve_mb / 2 > 64 ? SLOT_ROOM - reserve_mb / 2 : 64))
 }
 
 # is_limit_outdated LIMIT BACKLOG: succeed if the limit is off by more than a quarter. Each change costs
@@ -28,7 +44,14 @@ is_limit_outdated() {
 }
 
 has_outdated_limit() {
-	read_slot_limit 2 && is_number "$SLOT_LIMIT" && is_limit_outdated "$SLOT_LIMIT" "$SLOT_BACKLOG"
+	read_slot_limit 2 && is_number "$SLOT_LIMIT" &&
+		{ [ "$HIDES_OPERATORS_LIMIT" = t ] || is_limit_outdated "$SLOT_LIMIT" "$SLOT_BACKLOG"; }
+}
+
+# Search only the usual files. A limit in any other is found when failoverd's own is next outdated.
+is_limit_in_files() {
+	grep -q -s -r -i '^[[:space:]]*max_slot_wal_keep_size' "$DATA/postgresql.conf" "$DATA/conf.d" \
+		${FD_debian_cluster:+"/etc/postgresql/$FD_debian_cluster"}
 }
 
 # A checkpoint terminates the WAL sender of a slot that exceeds the limit, and waits for it. If the
@@ -50,13 +73,16 @@ needs_limit_refresh() {
 	set -f
 	wal_mb=$(($# * WAL_SEGMENT / 1048576))
 	[ "$wal_mb" -le "$recorded_limit" ] || ! has_blocking_slot || return 0
-	{ is_limit_outdated "$recorded_limit" 0 || is_limit_outdated "$recorded_limit" "$wal_mb"; } && has_outdated_limit
+	{ is_limit_outdated "$recorded_limit" 0 || is_limit_outdated "$recorded_limit" "$wal_mb" || is_limit_in_files; } && has_outdated_limit
 }
 
 # The new limit is the slots' backlog, which is on the disk already, plus their share of the free space.
+# Without its record, it would pass for an operator's and never change again. The record is readable by
+# all, because a backup tool may run as another user of the data directory's group.
 draft_slot_limit() {
 	NEW_LIMIT=$((SLOT_BACKLOG + SLOT_ROOM))
-	echo "$NEW_LIMIT" | write_draft "$DATA/$LIMIT_RECORD" 600 && owned "$DATA/$LIMIT_RECORD.new" && sync "$DATA/$LIMIT_RECORD.new"
+	{ echo "$NEW_LIMIT" | write_draft "$DATA/$LIMIT_RECORD" 644 && owned "$DATA/$LIMIT_RECORD.new" && sync "$DATA/$LIMIT_RECORD.new"; } 2>/dev/null ||
+		replace_with_spare "$DATA/$DATA_SPARES_NAME" "$DATA/$LIMIT_RECORD.new" "$NEW_LIMIT$LINE_END" 644
 }
 
 write_slot_limit() { write_settings "$(set_to max_slot_wal_keep_size "${NEW_LIMIT}MB")"; }
@@ -70,11 +96,11 @@ record_slot_limit() {
 # the disk. With `first`, an existing limit stays.
 bound_slots() {
 	read_slot_limit 10 && { [ "$#" = 0 ] || [ "$SLOT_LIMIT" = -1 ]; } || return 0
-	draft_slot_limit || :
-	write_slot_limit && reload true >/dev/null && record_slot_limit
+	draft_slot_limit && write_slot_limit && reload true >/dev/null && record_slot_limit
 }
 
-# The lock is not held while the server is asked, because a fence would have to wait for it.
+# The lock is not held while the server is asked, because a fence would have to wait for it. Only a
+# reload that substitutes a faulty configuration file needs it.
 verb_refresh_limit() {
 	check_identity
 	if has_blocking_slot; then
@@ -86,10 +112,23 @@ verb_refresh_limit() {
 		finish 0 released ""
 	fi
 	has_outdated_limit || finish 0 current ""
+	mistake=$(printf '%s\n' "$FIND_MISTAKE" | sql 2) || not_done not_refreshed "$(complaint "$mistake")"
 	may_act
-	{ draft_slot_limit && write_slot_limit; } 2>/dev/null || not_done not_refreshed "$(unwritten "$DATA/postgresql.auto.conf")"
-	exec 9<&-
-	output=$(printf '%s\n' "$RELOAD" | sql 2) || not_done not_refreshed "$(complaint "$output")"
+	if [ "$HIDES_OPERATORS_LIMIT" = t ]; then
+		write_settings max_slot_wal_keep_size
+	else
+		draft_slot_limit && write_slot_limit
+	fi 2>/dev/null || not_done not_refreshed "$(unwritten "$DATA/postgresql.auto.conf")"
+	if [ -n "$mistake" ]; then
+		output=$(reload true)
+	else
+		exec 9<&-
+		output=$(printf '%s\n' "$RELOAD" | sql 2)
+	fi || not_done not_refreshed "$(complaint "$output")"
+	if [ "$HIDES_OPERATORS_LIMIT" = t ]; then
+		rm -f "$DATA/$LIMIT_RECORD" "$DATA/$LIMIT_RECORD.new"
+		finish 0 removed ""
+	fi
 	record_slot_limit
 	finish 0 refreshed ""
 }

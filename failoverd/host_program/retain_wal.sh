@@ -21,7 +21,7 @@ verb_retain_wal() {
 	# Nothing advances the slot while failoverd is away, so it must have a limit.
 	if is_unlimited && { bound_slots first; is_unlimited; }; then
 		query not_dropped "$DROP_RETAINING"
-		not_done unlimited "max_slot_wal_keep_size is -1, so the WAL could fill the disk"
+		not_done unlimited "max_slot_wal_keep_size is -1 or exceeds the free space, so the WAL could fill the disk"
 	fi
 	query not_retained "$DROP_RETAINING and (restart_lsn is null or wal_status = 'lost');
 		select pg_copy_physical_replication_slot(slot_name, '$RETAINING_SLOT')
@@ -38,7 +38,13 @@ verb_retain_wal() {
 	finish 0 retained ""
 }
 
-is_unlimited() { [ "$(echo 'show max_slot_wal_keep_size' | sql 3)" = -1 ]; }
+# Succeed if slots could fill the disk. An excessive limit of failoverd's own is about to be lowered.
+is_unlimited() {
+	allowance=$(echo "select setting, $BACKLOG_MB from pg_settings where name = 'max_slot_wal_keep_size'" | sql 3) || return 1
+	[ "${allowance%|*}" != -1 ] || return 0
+	half_free_mb=$(slot_room_mb "$DATA/pg_wal") && [ "$((${allowance%|*} - ${allowance#*|}))" -gt "$((half_free_mb * 2))" ] &&
+		! read_slot_limit 3
+}
 
 # Print the SQL that gives each missing slot in FD_inherited the WAL that RETAINING_SLOT has retained.
 # A new primary then no longer needs that slot, and may need its place in max_replication_slots.

@@ -7,7 +7,7 @@
 
 STATE_SPARES=64 DATA_SPARES=16
 # A failover and the rejoin or restart that follows it take no more than these.
-STATE_SPARES_NEEDED=16 DATA_SPARES_NEEDED=6
+STATE_SPARES_NEEDED=16 DATA_SPARES_NEEDED=7
 # Base backups skip names with this prefix.
 DATA_SPARES_NAME=pgsql_tmp.failoverd-spares
 

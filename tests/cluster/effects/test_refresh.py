@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import signal
+import stat
+import time
 from dataclasses import replace
 
 import pytest
@@ -20,7 +23,7 @@ from failoverd.effects.refresh import passfile_arguments
 from failoverd.transport.host import host_facts
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
-from tests.cluster.harness.full_disk import small_disk
+from tests.cluster.harness.full_disk import SIZE_BYTES, SmallDisk, small_disk
 from tests.cluster.harness.servers import host_client, monotonic, wait_until
 
 pytestmark = pytest.mark.long
@@ -73,14 +76,20 @@ def free_mb(server):
     return shutil.disk_usage(server.data_dir).free >> 20
 
 
-@pytest.fixture
-def on_own_disk(installation, work_dir, running):
-    with small_disk(work_dir / "disk", "ext4") as disk:
-        server = servers.start_primary(installation, disk.place)
+@contextlib.contextmanager
+def server_on_disk(installation, work_dir, size_bytes=SIZE_BYTES, **settings):
+    with small_disk(work_dir / "disk", "ext4", size_bytes) as disk:
+        server = servers.start_primary(installation, disk.place, **settings)
         try:
             yield server
         finally:
             servers.end(server)
+
+
+@pytest.fixture
+def on_own_disk(installation, work_dir, running):
+    with server_on_disk(installation, work_dir) as server:
+        yield server
 
 
 async def test_own_limit_shrinks_and_grows_with_the_free_space(on_own_disk):
@@ -108,6 +117,79 @@ async def test_growing_backlog_neither_raises_the_limit_nor_is_cut_off(on_own_di
     set_own_limit(server, 5000)
     room_mb = max(64, free_mb(server) // 2)
     await assert_limit_becomes(server, int(postgres.sql(server, backlog)) + room_mb)
+
+
+async def test_slot_ends_in_time_although_the_tables_grow_as_fast_as_the_wal(
+    installation, work_dir, running
+):
+    with server_on_disk(installation, work_dir, 2**30, fsync="off") as server:
+        postgres.sql(server, "select pg_create_physical_replication_slot('away', true);")
+        initial_mb = free_mb(server)
+        set_own_limit(server, initial_mb // 2)
+        two_segments = "select pg_logical_emit_message(true, '', ''), pg_switch_wal();" * 2
+        status = f"{two_segments} checkpoint; select wal_status from pg_replication_slots;"
+        with (server.directory / "tables").open("ab") as tables:
+            while not postgres.sql(server, status).endswith("lost"):
+                assert free_mb(server) > initial_mb // 10, "the slot is filling the disk"
+                os.posix_fallocate(tables.fileno(), os.fstat(tables.fileno()).st_size, 32 << 20)
+                if await outdated(server):
+                    await refresh(server)
+
+
+async def test_limit_from_a_promotion_on_a_full_disk_is_raised_later(on_own_disk):
+    server, disk = on_own_disk, SmallDisk(on_own_disk.directory.parent)
+    assert not await outdated(server)  # This probe stocks the spare files.
+    await host_client(server).act("take_over")
+    disk.fill()
+    assert (await host_client(server).act("take_over")).field("slots_keep_mb") == "64"
+    wait_until(lambda: postgres.sql(server, LIMIT) == "64", "the limit is in effect")
+    disk.make_room()
+    await assert_limit_becomes(server, free_mb(server) // 2)
+
+
+def append_to_configuration(server, line):
+    with (server.data_dir / "postgresql.conf").open("a") as file:
+        file.write(f"{line}\n")
+
+
+async def test_limit_takes_effect_despite_an_error_in_the_configuration(on_own_disk):
+    set_own_limit(on_own_disk, 5000)
+    append_to_configuration(on_own_disk, "wal_keep_segments = 8")
+    await assert_limit_becomes(on_own_disk, free_mb(on_own_disk) // 2)
+
+
+async def test_limit_gives_way_to_one_that_an_operator_loads_from_a_file(on_own_disk):
+    server = on_own_disk
+    set_own_limit(server, free_mb(server) // 2)
+    append_to_configuration(server, "max_slot_wal_keep_size = -1")
+    configuration = server.data_dir / "postgresql.conf"
+    os.utime(configuration, (time.time() + 60,) * 2)
+    assert not await outdated(server)  # The operator has not reloaded yet.
+    os.utime(configuration, (time.time() - 60,) * 2)
+    assert await outdated(server) == {Derived.SLOT_LIMIT}
+    assert "Removed failoverd's" in (await refresh(server)).evidence.sentence
+    wait_until(lambda: postgres.sql(server, LIMIT) == "-1", "the operator's value is in effect")
+    assert not await outdated(server)
+
+
+async def test_record_can_be_backed_up_by_the_owners_group(on_own_disk):
+    set_own_limit(on_own_disk, 5000)
+    await refresh(on_own_disk)
+    assert (on_own_disk.data_dir / RECORD).stat().st_mode & stat.S_IRGRP
+
+
+async def test_no_wal_is_retained_for_consumers_under_a_limit_that_does_not_fit(on_own_disk):
+    server, slots = on_own_disk, "select count(*) from pg_replication_slots;"
+    set_own_limit(server, 5000)  # A refresh will lower failoverd's own.
+    assert (await host_client(server).act("retain_wal", start="0/1")).done
+    set_setting(server, "max_slot_wal_keep_size", free_mb(server) - 50)
+    assert (await host_client(server).act("retain_wal", start="0/1")).done
+    assert postgres.sql(server, slots) == "1"
+    set_setting(server, "max_slot_wal_keep_size", free_mb(server) + 50)
+    assert (await host_client(server).act("retain_wal", start="0/1")).field(
+        "verdict"
+    ) == "unlimited"
+    assert postgres.sql(server, slots) == "0"
 
 
 async def test_only_a_limit_that_failoverd_has_set_is_changed(standby):
@@ -149,20 +231,26 @@ async def test_blocked_wal_sender_does_not_keep_the_limit_from_taking_effect(pri
         os.kill(receiver, signal.SIGCONT)
 
 
-async def test_standby_gets_a_new_password_once_its_upstream_accepts_it(primary, standby, tmp_path):
+def stream_with_password_file(primary, standby, secret):
+    """Make the standby log in with the password in `secret`, and return the effects' context."""
     postgres.sql(primary, "create role copier login replication password 'old';")
     rules = primary.data_dir / "pg_hba.conf"
     rules.write_text(f"host replication copier 127.0.0.1/32 scram-sha-256\n{rules.read_text()}")
     postgres.sql(primary, "select pg_reload_conf();")
-    passfile = write_as_owner(standby, "replication.pgpass", "*:*:*:*:old")
+    write_as_owner(standby, "replication.pgpass", "*:*:*:*:old")
     conninfo = f"host=127.0.0.1 port={primary.port} user=copier passfile=replication.pgpass"
     set_setting(standby, "primary_conninfo", conninfo)
-    secret = tmp_path / "replication"
     secret.touch(mode=0o600)
     secret.write_text("old\n")
     context = effect_context(primary, standby)
     node = replace(context.nodes[PG2], replication=Replication(user="copier", password_file=secret))
-    context = replace(context, nodes={**context.nodes, PG2: node})
+    return replace(context, nodes={**context.nodes, PG2: node})
+
+
+async def test_standby_gets_a_new_password_once_its_upstream_accepts_it(primary, standby, tmp_path):
+    secret, passfile = tmp_path / "replication", standby.data_dir / "replication.pgpass"
+    context = stream_with_password_file(primary, standby, secret)
+    node = context.nodes[PG2]
     assert not await outdated(standby, **passfile_arguments(node))
 
     secret.write_text("n:e w\n")

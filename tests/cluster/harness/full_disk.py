@@ -55,7 +55,7 @@ def _until_full() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def small_disk(place: Path, file_system: str) -> Iterator[SmallDisk]:
+def small_disk(place: Path, file_system: str, size_bytes: int = SIZE_BYTES) -> Iterator[SmallDisk]:
     """Mount a new file system at `place`, which is created with the owner of its parent."""
     command = FORMAT[file_system]
     if os.geteuid() != 0 or not shutil.which(command[0]):
@@ -63,7 +63,7 @@ def small_disk(place: Path, file_system: str) -> Iterator[SmallDisk]:
     image, parent = place.with_suffix(".img"), place.parent.stat()
     place.mkdir()
     with image.open("wb") as empty:
-        empty.truncate(SIZE_BYTES)
+        empty.truncate(size_bytes)
     subprocess.run([*command, image], check=True)
     if subprocess.run(["mount", "-o", "loop", image, place], check=False).returncode != 0:
         pytest.skip("this machine has no loop devices")
