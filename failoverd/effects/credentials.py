@@ -7,7 +7,12 @@ from dataclasses import dataclass, field, replace
 from failoverd.config.conninfo import parse_conninfo
 from failoverd.config.files import SecretMissing
 from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginTrial
-from failoverd.effects.conninfo import REVOCATION_LISTS, stricter_tls, write_primary_conninfo
+from failoverd.effects.conninfo import (
+    REVOCATION_LISTS,
+    passfile_line,
+    stricter_tls,
+    write_primary_conninfo,
+)
 from failoverd.effects.context import Attempt, Node
 from failoverd.effects.logins import (
     LOGINS_S,
@@ -45,6 +50,8 @@ class Credentials:
     It is set only if the standby's own credentials were refused and this login was verified to
     work.
     """
+    passfile: str = field(default="", repr=False)
+    """The password of `fallback`, if it has one, as a line of a password file."""
 
 
 async def try_credentials(attempt: Attempt, conninfo: str, upstream: Node) -> Credentials:
@@ -70,10 +77,13 @@ async def try_credentials(attempt: Attempt, conninfo: str, upstream: Node) -> Cr
     second = await try_login(attempt, as_role)
     if second is None or second.outcome is not LoginOutcome.OK:
         return cannot
-    kept = {name: own[name] for name in KEPT_OPTIONS if name in own}
+    options = {**as_role.options, **{name: own[name] for name in KEPT_OPTIONS if name in own}}
+    if secret := options.pop("password", ""):
+        options["password"] = secret  # The host replaces it only if it is the last option.
     return Credentials(
         f"as the role {role.user}, because its own credentials failed there ({trial.error})",
-        write_primary_conninfo({**as_role.options, **kept}),
+        write_primary_conninfo(options),
+        secret and passfile_line(secret),
     )
 
 

@@ -108,7 +108,7 @@ async def repoint(effect: Repoint, context: EffectContext) -> Repointed:
     finally:
         login.cancel()
     if credentials.fallback:
-        await follow(attempt, credentials.fallback, slot, effect.saved)
+        await follow(attempt, credentials.fallback, slot, effect.saved, credentials.passfile)
     with_slot = f" with its slot {slot}" if slot else ""
     sentence = f"{node.name} is now configured to follow {upstream.name}{with_slot}"
     dropped = await drop_unused_slots(attempt, slot, upstream.name)
@@ -139,9 +139,12 @@ async def _create_slot(attempt: Attempt, slot: str, upstream: Node) -> None:
         raise attempt.not_done(why, "no_slot")
 
 
-async def follow(attempt: Attempt, conninfo: str, slot: str, saved: SavedSettings | None) -> None:
+async def follow(
+    attempt: Attempt, conninfo: str, slot: str, saved: SavedSettings | None, passfile: str = ""
+) -> None:
     delays = [pair for pair in saved.values if pair[0] in DELAYS] if saved else []
     settings = settings_to_restore([(CONNINFO, conninfo), (SLOT, slot), *delays])
+    settings |= {"secret_passfile": passfile} if passfile else {}
     attempt.done(await attempt.act_now("follow", attempt.context.limits.freeze_s, **settings))
 
 

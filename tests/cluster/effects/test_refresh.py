@@ -15,7 +15,7 @@ import pytest
 from failoverd.config.models import Replication
 from failoverd.core.facts.cluster import Epoch, NodeName
 from failoverd.core.facts.derived import Derived
-from failoverd.core.state.effects import Refresh
+from failoverd.core.state.effects import Refresh, Repoint
 from failoverd.core.state.results import EffectFailed, Refreshed
 from failoverd.demo import postgres
 from failoverd.effects.perform import perform
@@ -270,3 +270,21 @@ async def test_standby_gets_a_new_password_once_its_upstream_accepts_it(primary,
     postgres.start(standby)
     streams = "select count(*) from pg_stat_replication where usename = 'copier';"
     wait_until(lambda: postgres.sql(primary, streams) == "1", "the standby has reconnected")
+
+
+async def test_repointing_before_the_refresh_keeps_the_password_in_the_file(
+    primary, standby, tmp_path
+):
+    secret = tmp_path / "replication"
+    context = stream_with_password_file(primary, standby, secret)
+    postgres.sql(primary, "alter role copier password 'hidden ''word';")
+    secret.write_text("hidden 'word\n")
+    result = await perform(Repoint(PG2, NodeName("pg1"), Epoch(7), None), context)
+    assert "its own credentials failed" in result.evidence.sentence
+    postgres.stop(standby)
+    assert "hidden" not in standby.log.read_text()
+    postgres.start(standby)
+    streams = "select count(*) from pg_stat_replication where usename = 'copier';"
+    wait_until(lambda: postgres.sql(primary, streams) == "1", "the standby has reconnected")
+    secret.write_text("third\n")
+    assert await outdated(standby, **passfile_arguments(context.nodes[PG2])) == {Derived.PASSFILE}

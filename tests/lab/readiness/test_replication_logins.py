@@ -71,6 +71,7 @@ def test_standby_whose_password_file_names_only_the_old_primary_gets_the_replica
         "the report names the change of credentials",
     )
     assert REPLICATION_PASSWORD not in lab.monitor.failoverd("report").stdout + w.daemon.log_text
+    assert REPLICATION_PASSWORD not in pg3.server_log_text
 
 
 @pytest.mark.campaign
