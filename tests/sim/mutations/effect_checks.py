@@ -24,7 +24,7 @@ WITHOUT_DEFECT = {
     "prepare_primary": 10,
     "primary_record": 2,
     "promote": 15,
-    "refresh": 7,
+    "refresh": 8,
     "rejoin": 23,
     "repoint": 11,
     "retain_wal": 2,
