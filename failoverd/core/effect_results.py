@@ -224,6 +224,7 @@ def _record_redirection(
         return machine
     if isinstance(reply.result, (results.Redirected, results.NotConfigured)):
         job = replace(job, points_at=primary, failures=0, retry_at=None, since=now.monotonic)
+        job = replace(job, is_owed=False)
     else:
         at = retry_at(now, job.failures)
         job = replace(job, attempt=job.attempt + 1, failures=job.failures + 1, retry_at=at)

@@ -201,6 +201,7 @@ class _ArchiveWait:
         self.verdict = ""
         """The host's latest result code. With "needed", the archive has WAL to replay first."""
         self.note = ""
+        self.may_reuse_timeline = False
 
     async def end(self, session: SqlSession) -> None:
         context = self._attempt.context
@@ -232,6 +233,7 @@ class _ArchiveWait:
         )
         self._due_at = math.inf
         self.note, self.verdict = bypass_note(answer), answer.field("verdict")
+        self.may_reuse_timeline = "timelines" in answer.fields.get("unanswered", ())
         if answer.field("restarted"):
             raise _StandbyRestarted
         is_wait_untested = only_if_truncated and self.verdict != "bypassed"
@@ -266,7 +268,8 @@ async def _connect_and_ask(effect: Promote, attempt: Attempt, archive: _ArchiveW
         if effect.above:
             await _skip_used_timelines(effect, attempt)
         promoted = await _ask_until_promoted(effect, attempt, session, archive)
-    return Promoted(runs.evidence(promoted.evidence.sentence + archive.note))
+    evidence = runs.evidence(promoted.evidence.sentence + archive.note)
+    return Promoted(evidence, archive.note, archive.may_reuse_timeline)
 
 
 async def _check_proof(effect: Promote, attempt: Attempt, expiry: _Expiry | None = None) -> None:

@@ -42,6 +42,9 @@ def next_steps(records: TimedEntries) -> list[str]:
         for entry in _duties(records)
         if _HANDOVER[entry.answer] is Reach.FAILED
     ]
+    results = {(entry.target, _HANDOVER[entry.answer]) for entry in _duties(records)}
+    if (Duty.SLOTS, Reach.UNVERIFIED) in results:
+        steps.append("Check in `failoverd status` that the consumer of each slot has resumed.")
     if Reach.FAILED in verdicts(records).values():
         steps.append(
             "Applications may not be working: see below, and run `failoverd check` for the fix."

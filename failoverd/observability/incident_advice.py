@@ -64,7 +64,7 @@ def next_steps(head: IncidentSummary, records: TimedEntries) -> list[str]:
             steps = [_manual_step(step, old, new, records) for step in skipped] + _loss_steps(
                 records, old
             )
-            steps = [*end_to_end.next_steps(records), *steps]
+            steps = [*end_to_end.next_steps(records), *steps, _timeline_step(records, new)]
             if _commits_still_hang(records):
                 steps.insert(
                     0,
@@ -98,6 +98,15 @@ def next_steps(head: IncidentSummary, records: TimedEntries) -> list[str]:
             return ["Run `failoverd status` for the command that lets the failover continue."]
         case _:
             return ["The incident is in progress. Run `failoverd status` for its current state."]
+
+
+def _timeline_step(records: TimedEntries, new: str) -> str:
+    if not any(entry.may_reuse_timeline for _, entry in records):
+        return ""
+    return (
+        f"The archive did not answer when {new} chose its timeline. Verify that no other server has"
+        " archived a timeline of the same number."
+    )
 
 
 def _step_after_recovery(head: IncidentSummary, primary: str) -> str:

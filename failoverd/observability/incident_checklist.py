@@ -105,7 +105,8 @@ def _redirected(records: TimedEntries) -> StepDone:
     closed = ANSWERS[results.TargetClosed]
     last = {name: entry for name, entry in last.items() if entry.answer != closed}
     step = ProcedureStep.REDIRECT
-    if not last:
+    silent = [name for _, entry in records for name in entry.owed_targets if name not in last]
+    if not (last or silent):
         done = _checklist_item(records, step, results.Redirected)
         is_skipped = not done.done and is_unconfigured(records, StateName.SETTLING)
         return done._replace(evidence="redirect: not configured") if is_skipped else done
@@ -117,8 +118,10 @@ def _redirected(records: TimedEntries) -> StepDone:
         + (f" ({LABELS[verdicts.get(name, Reach.UNVERIFIED)]})" if redirected[name] else "")
         for name, entry in sorted(last.items())
     ]
+    outcomes += (f"NOT YET: {name} has not been redirected" for name in silent)
     has_failed = any(verdicts.get(name) is Reach.FAILED for name in last)
-    return StepDone(step, all(redirected.values()) and not has_failed, " / ".join(outcomes))
+    is_done = all(redirected.values()) and not (has_failed or silent)
+    return StepDone(step, is_done, " / ".join(outcomes))
 
 
 def _repointed(records: TimedEntries) -> StepDone:

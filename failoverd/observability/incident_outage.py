@@ -167,15 +167,34 @@ def _end_of_failover(records: TimedEntries) -> _Moment:
         for at, entry in records
         if entry.from_state is StateName.SETTLING and entry.answer == ANSWERS[results.Redirected]
     }
+    if confirmed.trigger is Trigger.SWITCHOVER:
+        redirected |= {name: at for name, at in late_redirects(records).items() if at is not None}
     resumed = [at for at, entry in records if entry.answer == COMMITS_RESUMED]
     ended = max([confirmed_at, *redirected.values(), *resumed])
     targets = {e.target for _, e in records if e.target and not (e.adopted or is_result(e))}
+    targets.update(confirmed.owed_targets)
     still_hangs = confirmed.commits_hang and not resumed
     if confirmed.trigger is Trigger.SWITCHOVER and targets - redirected.keys() and not still_hangs:
         return _Moment(ended, earliest, None, is_observed=False)  # Some clients still wait.
     if confirmed.commits_hang:
         return _Moment(ended, confirmed_at, ended if resumed else None, is_observed=True)
     return _Moment(ended, earliest, ended, is_observed)
+
+
+def late_redirects(records: TimedEntries) -> dict[str, WallTime | None]:
+    """Return the targets that missed the end of a failover, each with the time of its redirect.
+
+    They count for the outage of a switchover only. In a failover, a proxy may have been lost with
+    the primary's host, and return hours later.
+    """
+    late: dict[str, WallTime | None] = {n: None for _, entry in records for n in entry.owed_targets}
+    for at, entry in records:
+        if entry.answer == ANSWERS[results.Redirected] and entry.target in late:
+            if entry.from_state is StateName.SETTLING:
+                del late[entry.target]
+            else:
+                late[entry.target] = late[entry.target] or at
+    return late
 
 
 def _outage_began(records: TimedEntries) -> WallTime:

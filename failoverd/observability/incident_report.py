@@ -36,6 +36,7 @@ from failoverd.observability.incident_checklist import (
     procedure,
     server_log,
 )
+from failoverd.observability.incident_outage import late_redirects
 from failoverd.observability.incident_records import (
     Number,
     bypasses_of,
@@ -231,13 +232,16 @@ def _figures(head: IncidentSummary, records: TimedEntries) -> Iterator[str]:
             outage += " (commits then still waited for a synchronous standby)"
         elif not head.get("outage_observed"):
             outage += " (failoverd did not see all of it)"
+        if head["trigger"] != "switchover" and (late := late_redirects(records)):
+            outage += f", and longer for the clients of {_text(listed(late))}"
         yield f"- Write outage: {outage}"
     if head["new_primary"] or head["outcome"] == SPLIT_BRAIN:
         yield f"- Lost: {lost_text(head)}"
 
 
 def _first_page(head: IncidentSummary, records: TimedEntries) -> Iterator[tuple[str, list[str]]]:
-    yield "What to do next", [f"- {step}" for step in next_steps(head, records)]
+    if advice := next_steps(head, records):
+        yield "What to do next", [f"- {step}" for step in advice]
     if duties := end_to_end.handover(records):
         yield "The new primary", [f"- {_text(duty['sentence'])}" for duty in duties]
     if sentences := end_to_end.sentences(records):

@@ -77,7 +77,7 @@ def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iter
         )
         yield f"Failover started: {cause}"
     elif entry.answer in _STEP_TEXTS:
-        yield _STEP_TEXTS[entry.answer].format(old=old, new=new)
+        yield _STEP_TEXTS[entry.answer].format(old=old, new=new) + on_one_line(entry.archive_note)
     elif entry.answer == ANSWERS[results.Salvaged] and entry.salvaged_bytes:
         source = KEEPER if entry.keeper_bytes else old
         yield f"Copied {size(entry.salvaged_bytes)} of WAL from {source}"

@@ -38,13 +38,13 @@ class Reported(Cluster, Watched):
         ongoing = self.metrics.clusters["main"].ongoing
         return status_document("main", self.machine, self.now, self.policy, ongoing=ongoing)
 
-    def promotes_pg2(self, confirmed=CONFIRMED, **fence):
+    def promotes_pg2(self, confirmed=CONFIRMED, promoted=None, **fence):
         """Complete the failover that has begun. `fence` overrides fields of the fence proof."""
         self.answered(Fence, Fenced(replace(proof(self.at, epoch=self.machine.epoch), **fence)))
         self.froze({PG2: HERE})
         if self.asked(Salvage):
             self.answered(Salvage, NotConfigured(Evidence("")))
-        return self.answered(Promote, Promoted(WORDS)).answered(Confirm, confirmed)
+        return self.answered(Promote, promoted or Promoted(WORDS)).answered(Confirm, confirmed)
 
     async def written_to(self, directory):
         """Return a real journal with all steps so far."""

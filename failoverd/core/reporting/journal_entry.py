@@ -114,6 +114,10 @@ def incident_of_step(before: Machine, event: events.Event, after: Machine) -> Ep
             effect=effects.Rejoin(node=node, epoch=epoch, rebuild=None), result=results.Rejoined()
         ) if node not in before.memory.forked or _was_replaced(before, node):
             return epoch or None
+        case events.Replied(
+            effect=effects.Redirect(target=target, epoch=epoch), result=results.Redirected()
+        ) if target in before.targets and before.targets[target].is_owed:
+            return epoch or None  # It took longer than the failover has waited for it.
         case events.Replied(result=results.EffectFailed()):
             # Incident records are kept for good, and a failing job may be retried for weeks.
             return None
@@ -270,6 +274,12 @@ class JournalEntry:
     """Whether this entry starts an incident after the primary's host announced its shutdown."""
     leaves_hold: bool = stored(False, added=True)
     """Whether this entry starts a failover that abandons a restore or an upgrade."""
+    owed_targets: tuple[str, ...] = stored((), added=True)
+    """The redirect targets that must follow, if this entry completes a failover."""
+    archive_note: str = stored("", added=True)
+    """What was done about a slow archive, if this entry records a promotion."""
+    may_reuse_timeline: bool = stored(False, added=True)
+    """Whether that promotion chose its timeline without an answer from the archive."""
 
     @property
     def statement(self) -> str:
@@ -314,6 +324,7 @@ def journal_entry(
     is_held = before.incident is not None or isinstance(before.state, states.Blocked)
     result = event.result if isinstance(event, events.Replied) else None
     confirmed = result if isinstance(result, results.Confirmed) else None
+    promoted = result if isinstance(result, results.Promoted) else None
     effect = event.effect if isinstance(event, events.Replied) else None
     target = effect.target if isinstance(effect, (effects.Redirect, effects.CloseTarget)) else ""
     number = incident_of_step(before, event, after)
@@ -347,6 +358,9 @@ def journal_entry(
         old_primary_hold=hold_of(after, before.memory.primary) if succeeded else None,
         left_behind=before.left_behind if succeeded else Inventory(),
         slot_fates=before.slot_fates if succeeded else (),
+        owed_targets=tuple(after.targets_to_redirect) if succeeded else (),
+        archive_note="" if promoted is None else promoted.archive_note,
+        may_reuse_timeline=promoted is not None and promoted.may_reuse_timeline,
         restarts=restart_results(before, after),
         switch_fired=before.incident is None
         and after.incident is not None

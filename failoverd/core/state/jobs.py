@@ -68,6 +68,8 @@ class TargetJob:
     retry_at: Instant | None = stored(None, on_restart=CLEAR, timer=RETRY)
     since: Instant = stored(Instant(0.0), on_restart=CLEAR, timer=None)
     """When the redirect target's destination was verified. Older probe results are ignored."""
+    is_owed: bool = stored(False, added=True)
+    """Whether the redirect that follows a promotion has yet to succeed."""
 
 
 Targets = Mapping[TargetName, TargetJob]

@@ -852,7 +852,7 @@ def _after_promotion(
         memory=memory,
         jobs=jobs,
         # Try every target immediately, regardless of earlier failures.
-        targets={name: restart_job(job) for name, job in machine.targets.items()},
+        targets={n: replace(restart_job(job), is_owed=True) for n, job in machine.targets.items()},
         synchronous=None,
         # A planned switchover loses no data, so it does not start the cooldown.
         last_confirmed=machine.last_confirmed if trigger == "switchover" else now.wall,

@@ -139,7 +139,12 @@ class NotConfigured(Answer):
     """The result of an action that was skipped because nothing is configured to carry it out."""
 
 
-class Promoted(Answer): ...
+@dataclass(frozen=True, slots=True)
+class Promoted(Answer):
+    archive_note: str = stored("", added=True)
+    """The end of the evidence's sentence, if a slow archive was bypassed."""
+    may_reuse_timeline: bool = stored(False, added=True)
+    """Whether the new timeline was chosen without an answer from the archive."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -75,7 +75,7 @@ TARGETS = [
     *of(
         ("closed-and-forgotten", "        name: restart_job(job) if job.closes or (pausing and job.pauses) else job", "        name: job",
          "A target that was closed is owed nothing."),
-        ("confirmed-and-led-nowhere", "targets={name: restart_job(job) for name, job in machine.targets.items()}", "targets=machine.targets",
+        ("confirmed-and-led-nowhere", "targets={n: replace(restart_job(job), is_owed=True) for n, job in machine.targets.items()}", "targets=machine.targets",
          "A new primary owes the ways nothing."),
     ),
 ]  # fmt: skip

@@ -26,18 +26,20 @@ from failoverd.core.state.events import (
     Trigger,
 )
 from failoverd.core.state.hold import HoldPurpose
+from failoverd.core.state.jobs import restart_job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase, ServerRestart
 from failoverd.core.state.results import (
     ANSWERS,
     Checkpointed,
+    Promoted,
     Redirected,
     Rejoined,
     TargetClosed,
     Unfenced,
     Unguarded,
 )
-from failoverd.core.state.states import Blocked
+from failoverd.core.state.states import Blocked, Watching
 from failoverd.observability.headline import account, cause, history_row, outage_text
 from failoverd.observability.history import Incidents
 from failoverd.observability.incident_report import markdown
@@ -443,6 +445,54 @@ def test_outage_of_a_switchover_includes_the_pause_and_the_redirect():
     duty = replace(last.entry, target=min(Duty), answer=HANDOVER_ANSWERS[Reach.FAILED])
     cluster.journal.append((number, replace(last, entry=duty)))
     assert outage_text(summary_of(cluster)) == "at most 3.5 s"
+
+
+WITH_ADDRESS = replace(PAIR, can_rejoin=True, targets={"address": TargetPolicy()})
+
+
+def report_of(cluster):
+    number = cluster.machine.epoch
+    records = [(record.at, record.entry) for n, record in cluster.journal if n == number]
+    return markdown("main", number, records, full=False)
+
+
+def test_redirect_that_outlasts_a_switchover_counts_for_its_outage():
+    cluster = reported(WITH_ADDRESS, GateState.NONE).told(OperatorSwitchover("ann"))
+    cluster.answered(Checkpoint, Checkpointed(WORDS))
+    cluster.promotes_pg2(control_state=ControlState.SHUT_DOWN, shutdown_checkpoint=Lsn(HERE - 100))
+    cluster.wakes(PAIR.limits.redirect_s).sees(dead(), healthy(timeline=2), after=2)
+    assert isinstance(cluster.state, Watching)
+    assert "at most" not in report_of(cluster)
+    assert "NOT YET: address has not been redirected" in report_of(cluster)
+
+    cluster.answered(Redirect, Redirected(WORDS))
+    report = report_of(cluster)
+    assert f"Write outage: at most {PAIR.limits.redirect_s + 2:.1f} s" in report
+    assert "Applications are redirected to pg2 by address" in report
+    assert "Check that applications" not in report
+
+    # A later repair of the target is no part of the switchover.
+    job = restart_job(cluster.machine.targets["address"])
+    cluster.machine = cluster.machine.with_target("address", job)
+    cluster.sees(dead(), healthy(timeline=2)).answered(Redirect, Redirected(WORDS))
+    assert not cluster.journal[-1][0]
+
+
+@pytest.mark.parametrize("is_late", [True, False])
+def test_report_of_a_failover_says_that_its_outage_excludes_a_late_redirect(is_late):
+    cluster = crashed(reported(replace(NO_RESTARTS, targets=WITH_ADDRESS.targets))).promotes_pg2()
+    if is_late:
+        cluster.wakes(PAIR.limits.redirect_s).sees(dead(), healthy(timeline=2))
+    cluster.answered(Redirect, Redirected(WORDS))
+    assert (", and longer for the clients of address" in report_of(cluster)) is is_late
+
+
+def test_report_explains_a_promotion_that_waited_for_the_archive():
+    cluster = crashed(reported(NO_RESTARTS))
+    cluster.promotes_pg2(promoted=Promoted(WORDS, "; it was bypassed", may_reuse_timeline=True))
+    report = report_of(cluster)
+    assert "pg2 is promoted; it was bypassed" in report
+    assert "Verify that no other server has archived a timeline of the same number" in report
 
 
 async def test_major_upgrade_is_listed_and_has_a_report(tmp_path):
