@@ -202,6 +202,9 @@ class Policy:
         """Whether logical slots are copied from the fenced primary before PostgreSQL 17."""
         return self.keeps_slots and self.salvage and self.disk_first
 
+    def is_virtual_ip(self, address: str) -> bool:
+        return bool(address) and any(t.virtual_ip == address for t in self.targets.values())
+
     def site_of(self, node: NodeName | None) -> str:
         """Return the node's site. Without sites, all nodes are in the site ""."""
         return "" if node is None or node not in self.nodes else self.nodes[node].site

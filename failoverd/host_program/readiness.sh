@@ -145,7 +145,11 @@ say_unarchived() {
 
 say_address() {
 	[ -n "$FD_address" ] || return 0
-	! timeout -k 1 2 ip -o addr show 2>/dev/null | grep -F " $FD_address/" | grep -q ' secondary ' || say address secondary
+	secondary=$(timeout -k 1 2 ip -o addr show 2>/dev/null | grep -F " $FD_address/" | grep ' secondary ') || return 0
+	# shellcheck disable=SC2086 # the interface is the second word, and the address the fourth
+	set -- $secondary
+	say address secondary
+	say main_address "$(timeout -k 1 2 ip -o addr show dev "$2" primary to "$4" 2>/dev/null | sed -n '1s,.* inet \([0-9.]*\)/.*,\1,p')"
 }
 
 # Report a server that uses this data directory from another PID namespace.

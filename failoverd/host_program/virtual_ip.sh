@@ -175,7 +175,7 @@ verb_virtual_ip() {
 		[ "$FD_port" = 0 ] || say_obstacles # only a readiness check names the server's port
 		[ "$FD_ask" != ahead ] || somebody_answers || say unused yes
 		[ -n "$HERE" ] || finish 0 absent ""
-		if [ -e "$not_announced" ] || displaces_own_address; then say announced no; fi
+		if displaces_own_address; then say announced no displaces yes; elif [ -e "$not_announced" ]; then say announced no; fi
 		finish 0 here ""
 	fi
 	SYSTEM_IDENTIFIER=$FD_system_identifier

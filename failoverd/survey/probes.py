@@ -151,6 +151,7 @@ def host_readiness(
         sudo={"yes": True, "no": False}.get(answer.field("sudo")),
         sudo_error=answer.field("sudo_error"),
         address_secondary=answer.field("address") == "secondary",
+        main_address=answer.field("main_address"),
         neighbors=parse_neighbors(answer),
         knows_rehearsal=answer.field("knows_rehearsal") == "yes",
         can_describe=answer.field("knows_describe") == "yes",

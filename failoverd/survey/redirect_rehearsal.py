@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Collection, Iterator, Mapping
 
 from failoverd.core.facts.addresses import canonical_address, is_name
-from failoverd.core.facts.cluster import NodeName, TargetName
+from failoverd.core.facts.cluster import HOST_PROGRAM, NodeName, TargetName
 from failoverd.core.readiness.end_to_end import Reach, RedirectProblem
 from failoverd.core.readiness.fixes import alter_system, as_root, here
 from failoverd.core.readiness.neighbor_checks import networkd_problem
@@ -103,7 +103,11 @@ def virtual_ip_problems(
 ) -> Iterator[RedirectProblem]:
     """Yield the reasons why a node's host could not take over the virtual IP, from its reply."""
     address, interface = target.config.address.partition("/")[0], target.interface_of(node)
-    if not answer.done and answer.field("reason"):
+    if answer.code == HOST_PROGRAM:
+        fix = here("failoverd setup", "this updates the host program")
+        refusal = f"the host program does not accept {address} ({answer.field('reason')})"
+        yield RedirectProblem(refusal, (fix,), node)
+    elif not answer.done and answer.field("reason"):
         fix = here("prepare the host for the virtual IP (docs/redirect.md#a-virtual-ip)")
         yield RedirectProblem(answer.field("reason"), (fix,), node)
     if answer.field("listens") == "no":

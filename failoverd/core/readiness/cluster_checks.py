@@ -27,6 +27,7 @@ from failoverd.core.readiness.survey import (
     RungTrial,
     Survey,
     Verdict,
+    combined,
     fails,
     not_known,
     passes,
@@ -292,13 +293,14 @@ def redirect(survey: Survey) -> Check | None:
     """Every redirect target responds and points at the primary."""
     if not survey.policy.targets:
         return None
-    problems: list[str] = []
-    for name in sorted(survey.policy.targets):
+    problems: list[Check] = []
+    for name, target in sorted(survey.policy.targets.items()):
         report = survey.targets.get(name)
         if report is None:
             continue
         if not report.look.ok:
-            problems.append(f"{name} cannot be queried: {report.sentence or report.look.detail}")
+            sentence = f"{name} cannot be queried: {report.sentence or report.look.detail}"
+            problems.append(fails(sentence, _FIX_HOSTS if target.virtual_ip else _CORRECT_TARGET))
         elif not report.leads_to(survey.primary):
             where = listed(sorted(report.points_at))
             wanted = (
@@ -306,13 +308,24 @@ def redirect(survey: Survey) -> Check | None:
                 if survey.primary
                 else "but the primary is unknown"
             )
-            problems.append(f"{name} points at {where}, {wanted}")
-    if problems:
-        return fails(
-            "; ".join(problems),
-            here("correct the `redirect` section or the target (docs/redirect.md)"),
-        )
-    return passes("all redirect targets, such as proxies or virtual IPs, point at the primary")
+            sentence = f"{name} points at {where}, {wanted}"
+            if target.virtual_ip and survey.primary:  # A host can hold it without serving clients.
+                sentence = (
+                    f"{name} does not lead to {survey.primary}, the primary: {report.sentence}"
+                )
+            problems.append(fails(sentence, _AWAIT_REDIRECT))
+    return combined(problems) or passes(
+        "all redirect targets, such as proxies or virtual IPs, point at the primary"
+    )
+
+
+_CORRECT_TARGET = here("correct the `redirect` section or the target (docs/redirect.md)")
+_FIX_HOSTS = here("first fix the failure of the `redirect_to_node` or `ssh_login` check")
+_AWAIT_REDIRECT = here(
+    "failoverd status",
+    "the daemon retries the redirect; if that keeps failing, correct the `redirect` section or the"
+    " target (docs/redirect.md)",
+)
 
 
 def state_dir(survey: Survey) -> Check | None:

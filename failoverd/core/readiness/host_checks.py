@@ -38,7 +38,7 @@ from failoverd.core.readiness.fixes import (
     reload_server,
     start_server,
 )
-from failoverd.core.readiness.neighbors import open_port
+from failoverd.core.readiness.neighbors import open_port, restore_address_order
 from failoverd.core.readiness.rehearsal_results import NodeCertificate
 from failoverd.core.readiness.slot_limit import oversized_slot_limit
 from failoverd.core.readiness.survey import (
@@ -849,6 +849,13 @@ def node_address(survey: Survey, node: NodeName, server: ServerReadiness) -> Che
             here(f"set host and postgres.port of {node} to PostgreSQL's own address and port"),
         )
     host = survey.found.hosts.get(node)
+    if host is not None and survey.policy.is_virtual_ip(host.main_address):
+        return warns(
+            decisions.SECONDARY_ADDRESS,
+            f"the virtual IP {host.main_address} has become the host's main address in place of"
+            f" {configured.host}, so the host's connections come from it",
+            restore_address_order(node),
+        )
     if host is not None and host.address_secondary:
         return warns(
             decisions.SECONDARY_ADDRESS,

@@ -100,3 +100,12 @@ def keep_addresses(node: NodeName, network_file: str, setting: str) -> Fix:
         f" && chmod 644 {file} && networkctl reload",
         "this reconfigures the interface",
     )
+
+
+def restore_address_order(node: NodeName) -> Fix:
+    """Return the fix for a virtual IP that a network manager has made the host's main address."""
+    return as_root(
+        node,
+        "sysctl -w net.ipv4.conf.all.promote_secondaries=1",
+        "while this is on, failoverd restores the order of the addresses within 30 s",
+    )

@@ -19,7 +19,7 @@ from failoverd.core.readiness.fixes import (
     here,
     psql,
 )
-from failoverd.core.readiness.neighbors import open_port
+from failoverd.core.readiness.neighbors import open_port, restore_address_order
 from failoverd.core.readiness.rehearsal_results import (
     LoginOutcome,
     LoginPurpose,
@@ -357,6 +357,8 @@ _NOT_FILTERED = ("Connection refused", "Network is unreachable", "could not tran
 def _fix(survey: Survey, node: NodeName, trial: LoginTrial) -> Fix:
     server, primary = _peer_name(survey, node, trial), survey.primary or "the primary"
     is_own = trial.purpose in (LoginPurpose.RECONNECT, LoginPurpose.FOLLOW)
+    if survey.policy.is_virtual_ip(trial.seen_from):
+        return restore_address_order(node)
     if trial.outcome is LoginOutcome.NO_RULE and trial.seen_from:
         database = "postgres" if is_own else trial.database
         rule = hba_rule(database, trial.user or "postgres", trial.seen_from, replication=True)

@@ -53,7 +53,8 @@ OF_HOST = (
          ("unit_loaded", "restart", "shared_unit", "own_unit", "sudo", "sudo_error")),
     Step("logind", "asking logind", ("shared_memory", "logind"),
          ("loses_memory_of", "kills_processes_of")),
-    Step("address", "listing the host's addresses", ("node_address",), ("address_secondary",)),
+    Step("address", "listing the host's addresses", ("node_address",),
+         ("address_secondary", "main_address")),
 )  # fmt: skip
 
 REHEARSAL = Step(

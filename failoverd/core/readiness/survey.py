@@ -275,6 +275,8 @@ class HostReadiness:
     """The state of the start gate, or None if the host did not report it."""
     sudo: bool | None = None
     """Whether sudo lets failoverd stop the server's systemd unit, or None if sudo is not needed."""
+    main_address: str = ""
+    """The first address of the node's subnet on its host, if the node's own is a secondary one."""
     address_secondary: bool = False
     """Whether the node's address is a secondary address of its interface, like a virtual IP."""
     neighbors: Neighbors = NO_NEIGHBORS

@@ -69,6 +69,8 @@ class VirtualIp(RedirectTarget):
         pending = (
             "; the virtual IP has not been announced on the network yet" if unannounced else ""
         )
+        if any(answers[node].field("displaces") for node in holders):
+            pending = "; it must be added again, because it has become the host's main address"
         names = " and ".join(sorted(holders)) or "no host"
         sentence = f"{self.config.address} is on {names}{pending}{unknown}"
         is_idle = not self.can_be_on(attempt.context.memory.primary)
