@@ -203,6 +203,11 @@ def _steps(
     yield _step("promote", new, "is promoted", *setting, promotion)
     test_writes = map(on_one_line, (PRIMARY, LOCAL_WRITE, DEFAULT_WRITE))
     yield _step("confirm", new, "must commit a test write on a new timeline", *test_writes)
+    if policy.targets:
+        does = (
+            f"receives the applications, which are redirected by {listed(sorted(policy.targets))}"
+        )
+        yield _step("redirect", new, does)
     does = (
         "gets copies of the replication slots that were in use on the old primary, and runs a"
         " checkpoint"

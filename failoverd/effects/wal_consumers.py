@@ -132,7 +132,7 @@ def stall_warnings(consumers: Sequence[Consumer]) -> list[str]:
     return [
         f"the WAL consumer {consumer} has not responded for {span(consumer.silent_s)} and is"
         f" {size(consumer.behind_bytes)} behind. It would hold up the shutdown, so it will be"
-        " disconnected without the remaining WAL"
+        " disconnected, and must get the remaining WAL from the new primary"
         for consumer in consumers
         if consumer.is_stalled
     ]

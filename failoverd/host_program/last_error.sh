@@ -71,7 +71,7 @@ recent_error() {
 		return
 	fi
 	recent_log 20 |
-		sed -n -E '/FATAL: *(the database system is|terminating )/d; s/.*(FATAL|PANIC): *(.{1,250}).*/\1: \2/p' | tail -n 1
+		sed -n -E '/FATAL: *(the database system is|terminating |connection to client lost)/d; s/.*(FATAL|PANIC): *(.{1,250}).*/\1: \2/p' | tail -n 1
 }
 
 # error_among_refusals REFUSAL: read the log of a server that refuses connections, in plain, CSV or

@@ -64,7 +64,10 @@ def _is_stopped_by_switch(report: NodeReport) -> bool:
 def _last_error(report: NodeReport) -> str:
     """Return the last error in the log of a server that is down, if that could be the cause."""
     facts = report.host.facts
-    return "" if report.heard or facts is None or facts.dead_man == FIRED else facts.last_error
+    if report.heard or facts is None or facts.dead_man == FIRED:
+        return ""
+    # An error that was read while the server ran explains a stalled stream, and not its stop.
+    return "" if facts.processes and not report.host_of_now else facts.last_error
 
 
 def node_status(

@@ -11,6 +11,7 @@ from click.testing import CliRunner
 
 from failoverd.cli.operator_commands import tell_dry_run
 from failoverd.core.facts.cluster import NodeName
+from failoverd.core.policy import TargetPolicy
 from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.state.events import OperatorFailover, OperatorSwitchover, Trigger
 from failoverd.daemon.dry_run import check_warnings, dry_run_document
@@ -118,3 +119,11 @@ def test_switchover_warns_of_the_candidates_slow_archive():
     checks = [Check(Verdict.WARN, "it is slow", name="restore_command", node="pg2")]
     (warning,) = check_warnings(watching().machine, checks, "pg2", is_switchover=True)
     assert warning.endswith("it is slow")
+
+
+def test_dry_run_names_the_redirect_after_the_confirmation():
+    policy = replace(TRIO, targets={"virtual_ip": TargetPolicy()})
+    steps = dry_run(watching(policy), policy)["steps"]
+    redirect = steps[[step["step"] for step in steps].index("confirm") + 1]
+    assert (redirect["step"], redirect["node"]) == ("redirect", PG2)
+    assert "virtual_ip" in redirect["does"]

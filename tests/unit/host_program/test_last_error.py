@@ -13,7 +13,7 @@ from failoverd.core.state.results import EffectFailed
 from failoverd.core.state.states import Blocked, BlockReason, Reverting
 from failoverd.host_program import program
 from failoverd.observability.headline import node_notes
-from tests.support.builders import PG1, crashed, dead, healthy, watching
+from tests.support.builders import PG1, crashed, dead, healthy, streaming, watching
 from tests.support.unblocking import Cluster
 
 FUNCTIONS = (Path(program.__file__).parent / "last_error.sh").read_text()
@@ -120,3 +120,13 @@ def test_current_error_is_found_among_refusals_in_any_language(log_format, sever
     error = f"could not connect: {severity}:  {refusal}"
     assert quote(START, refusal, "older", error, *[refusal] * 500) == f"{severity}: {error}"
     assert quote(refusal, error, START, "the refusal of an earlier phase", refusal) == ""
+
+
+def test_error_from_an_earlier_probe_of_the_running_server_is_not_blamed_for_its_stop():
+    def stopped(name, at):
+        earlier = streaming()(name, at - 5).host
+        facts = replace(earlier.facts, last_error=QUOTE)
+        return replace(dead()(name, at), host=replace(earlier, facts=facts))
+
+    status = Cluster(watching().sees(healthy(), stopped), healthy(), stopped).status
+    assert not status["nodes"]["pg2"]["last_error"]
