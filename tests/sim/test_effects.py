@@ -34,8 +34,6 @@ UNREACHED_VERBS = {
     "bypass_truncated": "there is no archive",
     "search_archive": "there is no archive",
     "advance_slots": "no copy of a slot is temporary",
-    "refresh_limit": "the free space never changes",
-    "refresh_passfile": "the password never changes",
     "page_positions": "there are no tables",
     "relation_names": "there are no tables",
     "next_start": "a command sends it, not an effect",

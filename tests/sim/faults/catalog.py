@@ -26,6 +26,7 @@ from tests.sim.faults.shutdowns import SCRIPTED_SHUTDOWNS, SHUTDOWNS
 from tests.sim.faults.sites import SITES
 from tests.sim.faults.surprises import SURPRISES
 from tests.sim.faults.targets import TARGETS
+from tests.sim.faults.upkeep import UPKEEP
 from tests.sim.faults.watchers import RESTORES, WATCHERS
 from tests.sim.model.postgres import Host
 from tests.sim.model.world import World
@@ -35,7 +36,7 @@ HANDLERS: dict[str, Injector] = {
     **LEASES, **FOLLOWERS, **SCRIPTED_STOPS,
     **STORAGE, **BOOTS, **SCRIPTED_BOOTS, **WATCHERS, **RESTORES, **KEEPERS, **LOST_WAL,
     **SITES, **IMAGES, **BACKUP_RESTORES, **SAFEGUARDS, **SURPRISES, **SHUTDOWNS,
-    **SCRIPTED_SHUTDOWNS,
+    **SCRIPTED_SHUTDOWNS, **UPKEEP,
 }  # fmt: skip
 TROUBLE_BEGINS, TROUBLE_ENDS = 4.0, 40.0
 DEADLY = (

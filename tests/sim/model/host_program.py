@@ -19,9 +19,17 @@ from failoverd.core.facts.cluster import (
     SystemIdentifier,
     Timeline,
 )
+from failoverd.core.facts.derived import Derived
 from failoverd.core.leadership import split_owner
 from failoverd.core.state.effects import StopMode
-from tests.sim.model import logical_slots, rejoin_verbs, restart_verbs, standby_verbs, wal_verbs
+from tests.sim.model import (
+    logical_slots,
+    rejoin_verbs,
+    restart_verbs,
+    standby_verbs,
+    upkeep_verbs,
+    wal_verbs,
+)
 from tests.sim.model.dead_man_verbs import DEAD_MAN, arm, switch_status, write_record
 from tests.sim.model.host_request import (
     ALIVE,
@@ -100,6 +108,7 @@ def facts(world: World, host: Host, seen_at: float) -> HostFacts:
         wal_timeline=Timeline(server.timeline if server.recovery else 0),
         wal_history=tuple((Timeline(t), lsn(end)) for t, end in server.history if server.recovery),
         missing_safeguards=host.missing_safeguards,
+        outdated=host.outdated if server.postmaster else frozenset(),
         last_error=host.last_error,
         is_host_shutting_down=host.shutdown is not None and host.shutdown.has_note,
     )
@@ -295,7 +304,7 @@ def _start(world: World, host: Host, act: Act) -> Steps:
 
 
 def _needs_only_a_session(world: World, host: Host, act: Act) -> Answer:
-    """Run a verb whose subject, such as a physical slot or the archive, is not modelled."""
+    """Run a verb whose subject, such as a checkpoint or the archive, is not modelled."""
     return Answer(DONE) if host.server.lets_in(world.now) else Answer(NOT_DONE, SILENT)
 
 
@@ -331,9 +340,11 @@ _ACTIONS: dict[str, Verb] = {
     "slots_install": logical_slots.install,
     "dead_man_arm": arm,
     "record": write_record,
-    "slots": _needs_only_a_session,
-    "drop_slots": _needs_only_a_session,
-    "retain_wal": _needs_only_a_session,
+    "slots": upkeep_verbs.create_slots,
+    "drop_slots": upkeep_verbs.drop_slots,
+    "retain_wal": upkeep_verbs.retain_wal,
+    "refresh_limit": upkeep_verbs.refresh(Derived.SLOT_LIMIT),
+    "refresh_passfile": upkeep_verbs.refresh(Derived.PASSFILE),
     "take_over": _needs_only_a_session,
     "checkpoint": _needs_only_a_session,
     "checkpoint_now": _needs_only_a_session,

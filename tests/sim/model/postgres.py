@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from failoverd.core.facts.cluster import ControlState, GateState, Guard, Lsn, NodeName
+from failoverd.core.facts.derived import Derived
 from failoverd.core.facts.safeguards import Safeguard
 
 if TYPE_CHECKING:
@@ -116,6 +117,8 @@ class Server:
     """The IDs of the leases that this server is a witness of."""
     slots: dict[NodeName, int] = field(default_factory=dict[NodeName, int])
     """The position of each standby's replication slot. Only runs with a keeper have slots."""
+    backup_slots: frozenset[str] = frozenset()
+    """A backup server's slot, and the one that retains WAL for it."""
     oldest: int = 0
     """The first position that is still in `pg_wal`."""
     sync: SyncNames | None = None
@@ -268,6 +271,7 @@ class Host:
     """Whether the server's unit runs the start gate."""
     missing_safeguards: frozenset[Safeguard] = frozenset()
     """What has been removed since `failoverd setup` installed it."""
+    outdated: frozenset[Derived] = frozenset()
     gate_excused: bool = False
     """Whether the node was fenced without failoverd being able to close its gate first."""
     permit_until: float | None = None

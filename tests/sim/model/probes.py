@@ -28,6 +28,7 @@ from tests.sim.model.connections import Session, connect_outcome, held_outcome, 
 from tests.sim.model.host_program import facts
 from tests.sim.model.kernel import Steps
 from tests.sim.model.postgres import RECORD_BYTES, Server, lsn
+from tests.sim.model.upkeep_verbs import backup_slots
 from tests.sim.model.world import World
 
 if TYPE_CHECKING:
@@ -160,7 +161,7 @@ def _server(world: World, name: NodeName, began: float, probe: ProbeState) -> Se
         position_unknown=server.recovery and not server.has_received,
         receiver=receiver,
         senders=() if server.recovery else _senders(world, server),
-        slots=() if server.recovery else _slots(world, server),
+        slots=(*(() if server.recovery else _slots(world, server)), *backup_slots(server)),
         synchronous_standby_names="" if server.sync is None else server.sync.setting,
         sync_waiters=sum(not one.client.endswith("local") for one in server.waiting),
         primary_slot_name=server.slot,

@@ -36,6 +36,7 @@ from tests.sim.model.postgres import PORT, RECORD_BYTES, Host, Server, lsn
 from tests.sim.model.running_effect import RunningEffect
 from tests.sim.model.select_list import compile_select
 from tests.sim.model.standby_verbs import request_promotion, set_synchronous
+from tests.sim.model.upkeep_verbs import consumer_positions
 from tests.sim.model.world import World
 
 Row = Mapping[str, Any]
@@ -232,7 +233,7 @@ STATEMENTS: dict[str, Simulate] = {
     confirm_primary.LOCAL_WRITE: _write_locally,
     confirm_primary.DEFAULT_WRITE: _write_and_wait,
     prepare_primary.SLOTS: lambda q: {
-        "names": sorted(map(slot_name, q.server.slots)),
+        "names": sorted((*map(slot_name, q.server.slots), *q.server.backup_slots)),
         "own": q.server.slot,
         "archives": False,
     },
@@ -247,8 +248,8 @@ STATEMENTS: dict[str, Simulate] = {
     prepare_primary.COLLATION_MISMATCHES: lambda q: {"names": []},
     wal_consumers.SENDERS: lambda q: {"senders": "[]"},
     drain_logical_slots.BACKLOG: lambda q: {"target": str(q.replayed), "backlog_bytes": 0},
-    # It has no backup server and no archive either.
-    retain_wal.POSITIONS: lambda q: {"segment_bytes": 1, "redo": "0/0", "slots": "[]"},
+    # Its backup server never lags, and it has no archive.
+    retain_wal.POSITIONS: lambda q: consumer_positions(q.server),
     retain_wal.RETAINED: lambda q: {"start": None},
     retain_wal.UNARCHIVED: lambda q: {"oldest": None},
     retain_wal.KEPT_FOR_ARCHIVER: lambda q: {"replayed": None},
