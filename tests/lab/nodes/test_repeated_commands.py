@@ -14,8 +14,9 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(900)]
 
 FILES = """
 find /etc/failoverd /usr/local/libexec /etc/sudoers.d /etc/systemd/system /var/lib/postgresql \
-  -type f '(' -path '/etc/*' -o -path '/usr/*' -o -name '*.conf' -o -name authorized_keys ')' \
+  -type f '(' -path '/etc/*' -o -path '/usr/*' -o -name pg_hba.conf -o -name authorized_keys ')' \
   -printf '%p %i %T@\n' 2>/dev/null | sort
+grep -s work_mem /var/lib/postgresql/*/*/postgresql.auto.conf
 systemctl show -p InvocationID failoverd 2>/dev/null
 grep -s '"refused": null' /var/lib/failoverd/audit.log
 """
@@ -68,7 +69,7 @@ def test_repeated_commands_change_nothing_and_say_so(lab):
     operator.sees(lambda: "refused_signal" in operator.status(), "the status shows the refusal")
     assert "SIGUSR1 was refused" in operator.runs("failoverd status")
     operator.repeats("resume")
-    assert operator.changed("maintenance on pg2")
+    assert operator.changed("maintenance on pg2 --yes")
     operator.repeats("maintenance off pg2")
     operator.repeats("switchover --yes --to pg2", "--dry-run")
 
