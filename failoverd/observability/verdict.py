@@ -530,7 +530,7 @@ class Symptoms:
     defaults: tuple[object, ...] = ()
     """The settings of roles and databases that prevent or weaken commits."""
     slots: tuple[object, ...] = ()
-    """The state of each server's logical slots."""
+    """The state of each server's logical slots, and the primary's slots that exceed their limit."""
     installation: tuple[object, ...] = ()
     """The missing safeguards, the hosts that refuse failoverd, and a full journal disk."""
 
@@ -564,7 +564,12 @@ def symptoms(machine: Machine, ongoing: Ongoing) -> Symptoms:
         *(["journal"] if machine.view.is_journal_disk_full else []),
     )
     is_disk_full = free_bytes < MIN_FREE_BYTES
-    return Symptoms(frozenset(silent), is_disk_full, defaults, tuple(slots), installation)
+    exceeding = (
+        (slot.name, slot.wal_status)
+        for slot in (() if server is None else server.slots)
+        if slot.wal_status in (LOST, "unreserved")
+    )
+    return Symptoms(frozenset(silent), is_disk_full, defaults, (*slots, *exceeding), installation)
 
 
 def _fork_problem(machine: Machine, node: NodeName) -> Problem | None:
@@ -620,7 +625,10 @@ def _why_node_does_not_work(machine: Machine, node: NodeName, now: Now, policy: 
     if job is not None and (job.job in RECORDED or job.job is Job.DIVERGED):
         return f"{node} is out of service."
     if not report.heard:
-        return f"The standby {node} is down."
+        primary = machine.view.server(machine.memory.primary)
+        lost = [slot.name for slot in (primary.slots if primary else ()) if slot.wal_status == LOST]
+        loss = ", and its slot was invalidated" if machine.memory.slot_of(node) in lost else ""
+        return f"The standby {node} is down{loss}."
     if condition_of(report.server) in (Condition.DOWN, Condition.UNREADABLE):
         symptom = "is starting up" if is_starting(report) else "cannot be queried"
         return f"The standby {node} {symptom}."

@@ -28,6 +28,7 @@ from failoverd.core.readiness.survey import (
 from failoverd.host_program.program import digest
 from failoverd.journal.schema import DAMAGED
 from failoverd.survey.neighbors import parse_neighbors
+from failoverd.survey.own_service import runs_in_disabled_unit
 from failoverd.transport.host import Host, HostAnswer
 from failoverd.transport.inventory import parse_inventory
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
@@ -203,7 +204,8 @@ def _read_daemon_host(
     fault = "" if os.access(state_dir, os.W_OK | os.X_OK) else "permission denied"
     damaged = next((str(file) for file in state_dir.glob(DAMAGED)), "")
     free = disk.f_bavail * disk.f_frsize
-    return DaemonHostReadiness(in_daemon, path, fault, free, damaged, certificates)
+    readiness = DaemonHostReadiness(in_daemon, path, fault, free, damaged, certificates)
+    return replace(readiness, is_unit_disabled=in_daemon and runs_in_disabled_unit())
 
 
 NAMED = "failoverd check"
@@ -255,6 +257,9 @@ select current_setting('server_version_num')::int as version,
        (select setting from pg_settings where name = 'restore_command') as restore_command,
        (select json_object_agg(slot_name, age(xmin))::text from pg_get_replication_slots()
          where not active and xmin is not null) as held_transactions,
+       (select json_object_agg(rolname, extract(epoch from rolvaliduntil))::text from pg_roles
+         where (rolname = current_user or rolreplication) and isfinite(rolvaliduntil))
+         as password_ends,
        (select last_failed_wal from pg_stat_archiver
          where last_failed_time > coalesce(last_archived_time, '-infinity')) as archiving_fails
 """
@@ -342,5 +347,6 @@ def server_readiness(row: Mapping[str, Any]) -> ServerReadiness:
         own_name=row["own_name"] or "",
         restore_command=row["restore_command"] or "",
         held_transactions=json.loads(row.get("held_transactions") or "{}"),
+        password_ends=json.loads(row.get("password_ends") or "{}"),
         archiving_fails=row["archiving_fails"] or "",
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import json
 import os
 import shutil
@@ -231,3 +232,32 @@ def test_swapped_data_directories_are_detected(checked):
         assert pg1_dir in findings["identity", "pg1"]["fix"]
     finally:
         checked.config.write_text(before)
+
+
+def test_expiring_password_is_detected_and_fixed(checked):
+    tomorrow = dt.datetime.now(dt.UTC) + dt.timedelta(days=1)
+    checked.sql("pg1", f"alter role failoverd valid until '{tomorrow}';")
+    assert (
+        "role failoverd expires" in checked.detect_and_fix("privileges", "pg1", "warn")["sentence"]
+    )
+
+
+def test_invalidated_slot_of_a_backup_server_is_detected_and_fixed(checked):
+    advance = "select pg_logical_emit_message(false, 't', ''), pg_switch_wal();"
+    checked.sql(
+        "pg1",
+        "select pg_create_physical_replication_slot('vault', true);",
+        "alter system set max_slot_wal_keep_size = '48MB';",
+        "alter system set wal_keep_size = 0;",
+        "select pg_reload_conf();",
+    )
+    primary, standby = checked.pair.servers
+    status = "select wal_status from pg_replication_slots where slot_name = 'vault';"
+    while postgres.sql(primary, status) != "lost":
+        checked.sql("pg1", advance, "checkpoint;")
+        end = postgres.sql(primary, "select pg_current_wal_lsn();")
+        received = f"select pg_last_wal_receive_lsn() >= '{end}';"
+        wait_until(lambda q=received: postgres.sql(standby, q) == "t", 30, "the standby has it")
+    resets = (f"alter system reset {n};" for n in ("max_slot_wal_keep_size", "wal_keep_size"))
+    checked.sql("pg1", *resets, "select pg_reload_conf();")
+    assert "was invalidated" in checked.detect_and_fix("wal_consumers", "pg1", "warn")["sentence"]

@@ -30,13 +30,14 @@ def consumer_slots(
     slots: Iterable[Slot], memory: Memory, nodes: Collection[NodeName]
 ) -> tuple[Slot, ...]:
     """Return the physical slots that retain WAL for something other than a node."""
-    of_nodes = {*map(slot_name, nodes), *memory.custom_slots.values(), RETAINING_SLOT}
-    return tuple(
-        slot
-        for slot in slots
-        if not (slot.logical or slot.wal_status == LOST or slot.name in of_nodes)
-        and SLOT_NAME.fullmatch(slot.name)
-    )
+    return tuple(s for s in slots if s.wal_status != LOST and is_consumer_slot(s, memory, nodes))
+
+
+def is_consumer_slot(slot: Slot, memory: Memory, nodes: Collection[NodeName]) -> bool:
+    """Return whether a slot is a physical one of something other than a node. It may be lost."""
+    if slot.logical or not SLOT_NAME.fullmatch(slot.name):
+        return False
+    return slot.name not in (*map(slot_name, nodes), *memory.custom_slots.values(), RETAINING_SLOT)
 
 
 def slots_to_inherit(memory: Memory) -> tuple[Slot, ...]:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 
-from failoverd.core.diagnosis.consumer_slots import consumer_slots, retaining_slot
-from failoverd.core.facts.cluster import NodeName
+from failoverd.core.diagnosis.consumer_slots import consumer_slots, is_consumer_slot, retaining_slot
+from failoverd.core.facts.cluster import NodeName, Slot
+from failoverd.core.facts.logical_slots import LOST
 from failoverd.core.readiness.concerns import caution, hazard
 from failoverd.core.readiness.fixes import RELOAD, as_postgres, here, psql
 from failoverd.core.readiness.survey import (
@@ -27,12 +28,20 @@ CONSUMER_BEHIND = caution(
     "wal_consumers", "A connected consumer is catching up, and a switchover waits for it."
 )
 
+CONSUMER_LOST = hazard("wal_consumers", "A backup server or other consumer has lost WAL.")
+CONSUMER_LOSING = hazard("wal_consumers", "A backup server or other consumer is about to lose WAL.")
+
 SEGMENT_BYTES = 16 * 2**20
 
 
 def wal_consumers(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """The standby retains the WAL that [backup servers](backups.md) have yet to receive."""
+    """The node retains the WAL that [backup servers](backups.md) have yet to receive."""
     primary, standby = survey.view.server(survey.primary), survey.view.server(node)
+    if primary is not None and node == survey.primary:
+        others = (
+            s for s in primary.slots if is_consumer_slot(s, survey.memory, survey.policy.nodes)
+        )
+        return combined([check for slot in others if (check := _invalidation(node, slot))])
     if primary is None or standby is None or survey.policy.nodes[node].never:
         return None
     slots = consumer_slots(primary.slots, survey.memory, survey.policy.nodes)
@@ -62,6 +71,30 @@ def wal_consumers(survey: Survey, node: NodeName, server: ServerReadiness) -> Ch
     return combined(problems) or passes(
         "no consumer of the primary's WAL is far behind this standby"
     )
+
+
+def _invalidation(primary: NodeName, slot: Slot) -> Check | None:
+    """Warn if a consumer's slot has exceeded `max_slot_wal_keep_size`, whoever has set that."""
+    if slot.wal_status == LOST:
+        drop = psql(f"select pg_drop_replication_slot({sql_literal(slot.name)})")
+        note = (
+            "then reset the consumer (for Barman: barman receive-wal --reset SERVER), and take a"
+            " new base backup"
+        )
+        return warns(
+            CONSUMER_LOST,
+            f"the slot {slot.name} was invalidated: its consumer cannot resume, and a backup that"
+            " it feeds has a gap",
+            as_postgres(primary, drop, note),
+        )
+    if slot.wal_status == "unreserved":
+        return warns(
+            CONSUMER_LOSING,
+            f"the slot {slot.name} exceeds max_slot_wal_keep_size: the next checkpoint removes WAL"
+            " that its consumer still needs",
+            here(f"let the consumer of {slot.name} catch up now"),
+        )
+    return None
 
 
 _PARTIAL = "((barman-wal-restore|get-wal)[^;|&]*) (-[zj]*P[zj]*|--part[a-z]*)(?![A-Za-z-])"

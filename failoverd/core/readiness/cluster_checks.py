@@ -219,7 +219,10 @@ def dead_man(survey: Survey) -> Check | None:
         return warns(decisions.NOT_ARMED, message, *_loss_limit_fixes(survey))
     return fails(
         message,
-        here("fix the problem named above; failoverd then arms the dead-man switch"),
+        here(
+            "failoverd check",
+            "if the cause above does not pass by itself, fix it; failoverd then arms the switch",
+        ),
     )
 
 
@@ -407,7 +410,19 @@ def _own_certificate(certificate: OwnCertificate, now: WallTime) -> Check:
 
 
 def leadership(survey: Survey) -> Check | None:
-    """With several daemons, one is the leader and another could take over."""
+    """The daemon starts at boot. Of several, one is the leader and another could take over."""
+    election = _election(survey)
+    if not survey.found.own.is_unit_disabled:
+        return election
+    disabled = warns(
+        decisions.UNIT_DISABLED,
+        "failoverd.service is disabled, so the daemon would not start after a reboot of its host",
+        here("systemctl enable failoverd", "as root"),
+    )
+    return combined([check for check in (election, disabled) if check.fixes])
+
+
+def _election(survey: Survey) -> Check:
     shared = survey.shared
     if shared is None:
         return passes("no leader election is configured, so this daemon acts alone")

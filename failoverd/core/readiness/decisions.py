@@ -27,6 +27,7 @@ SLOW_SYNC = caution("host_utilities", "A slow `sync` matters only if a second fa
 
 # Servers.
 FALLS_BACK_TO_SSH = caution("privileges", "The fallback to SSH is only slower.")
+PASSWORD_EXPIRES = hazard("privileges", "A password that the cluster needs expires soon.")
 NO_REWIND = caution("rewind", "A base backup only takes longer than a rewind.")
 FEW_WAL_SENDERS = hazard(
     "max_wal_senders", "{node} has too few WAL senders or slots.", as_primary=True
@@ -122,6 +123,7 @@ OWN_CERTIFICATE_EXPIRES = hazard(
 )
 API_CERTIFICATE_EXPIRES = caution("own_certificates", "No failover needs the API's certificate.")
 ONLY_DAEMON = caution("leadership", "PostgreSQL keeps running without a daemon.")
+UNIT_DISABLED = caution("leadership", "PostgreSQL keeps running if no daemon starts at boot.")
 COVERAGE_LAPSED = polled("not_covered", "The configured protection against a lost host has lapsed.")
 CONFIRMED_BY_HAND = caution("not_covered", "Confirming a lost host by hand is a choice.")
 READ_ONLY_DATABASE = hazard("writable_databases", "A database is set read-only.")

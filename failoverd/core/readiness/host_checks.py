@@ -700,6 +700,8 @@ def _login_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
         return _set_paths(node)
     if look.outcome is not Outcome.MISCONFIGURED:
         note = f"failoverd must be able to reach sshd on {host}"
+        if look.outcome is Outcome.TIMED_OUT:
+            note = f"if sshd is running, look for overload, or for a firewall in front of {host}"
         if look.outcome is Outcome.LOST:
             note = (
                 "if sshd is running, it may be rejecting failoverd's address after failed logins:"

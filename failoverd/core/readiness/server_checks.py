@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.policy import Policy
@@ -12,6 +12,7 @@ from failoverd.core.readiness.backup_checks import partial_segment_fault
 from failoverd.core.readiness.concerns import Concern
 from failoverd.core.readiness.difference_checks import harmful_differences, report
 from failoverd.core.readiness.fixes import RELOAD, alter_system, as_postgres, here, psql
+from failoverd.core.readiness.host_checks import CERTIFICATE_WARN_S
 from failoverd.core.readiness.rehearsal_checks import TOO_OLD, rehearsal_of
 from failoverd.core.readiness.survey import (
     Check,
@@ -62,10 +63,31 @@ SPARE_SENDERS = 2
 
 
 def privileges(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """The monitoring role has the privileges it needs."""
+    """The monitoring role has the privileges it needs.
+
+    Its password, and that of each role with which a node replicates, is valid for two more weeks.
+    """
     # Privileges are the same across the cluster, so check only the primary if it responds.
     if survey.primary in survey.found.servers and node != survey.primary:
         return None
+    grants, expiries = _grants(survey, server), _expiring_passwords(survey, server)
+    return combined([check for check in (grants, *expiries) if check.fixes]) or grants
+
+
+def _expiring_passwords(survey: Survey, server: ServerReadiness) -> Iterator[Check]:
+    """Yield the warnings. Once a password has expired, the logins show whether that matters."""
+    trials = (t for rehearsal in survey.found.rehearsals.values() for t in rehearsal.logins or ())
+    for role in sorted({server.role, *(t.user for t in trials)} & server.password_ends.keys()):
+        if 0 < (left_s := server.password_ends[role] - survey.at) <= CERTIFICATE_WARN_S:
+            extend = psql(f"alter role {sql_identifier(role)} valid until 'infinity'")
+            yield warns(
+                decisions.PASSWORD_EXPIRES,
+                f"the password of the role {visible(role)} expires in {span(left_s)}",
+                as_postgres(survey.primary or "the primary", extend, "or set a later date"),
+            )
+
+
+def _grants(survey: Survey, server: ServerReadiness) -> Check:
     wanted = wanted_privileges(server.version // 10000, managed=survey.policy.synchronous_managed)
     missing = [name for name in wanted if name not in server.privileges]
     if not missing:

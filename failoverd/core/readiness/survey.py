@@ -170,6 +170,8 @@ class ServerReadiness:
     """The age of the `xmin` of each inactive replication slot that has one."""
     certificate_ends_at: WallTime | None = None
     """When the server's certificate expires, if TLS is used."""
+    password_ends: Mapping[str, WallTime] = field(default_factory=dict[str, WallTime])
+    """The `VALID UNTIL` of our own role and of each replication role, if they have one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -327,6 +329,8 @@ class DaemonHostReadiness:
     """The path of a damaged journal that was set aside. Empty if there is none."""
     certificates: tuple[OwnCertificate, ...] = ()
     """The certificates that we present to peers or use to verify them."""
+    is_unit_disabled: bool = False
+    """Whether the daemon runs in a systemd unit that would not start at boot."""
     not_in_force: str = ""
     """Describes changes to the configuration file that the running daemon has not loaded."""
     reload: str = "failoverd reload"

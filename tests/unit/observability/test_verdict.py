@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from failoverd.api.page import ClusterOnPage, page, topology
-from failoverd.core.facts.cluster import ClusterView, GateState, Lsn, Outcome
+from failoverd.core.facts.cluster import ClusterView, GateState, Lsn, Outcome, Slot
 from failoverd.core.readiness.decisions import CERTIFICATE_EXPIRES, NOT_ARCHIVING
 from failoverd.core.readiness.survey import Check, Verdict, warns
 from failoverd.core.reporting.message import Message
@@ -16,8 +16,9 @@ from failoverd.core.state.effects import Promote, Restart
 from failoverd.core.state.events import Observed
 from failoverd.core.state.jobs import TRIES, Job, NodeJob
 from failoverd.observability.node_table import node_state
+from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.status_document import readiness_document, status_document
-from failoverd.observability.verdict import Kind, Level, _fitted
+from failoverd.observability.verdict import Kind, Level, _fitted, symptoms
 from tests.support.builders import (
     FAILED,
     HERE,
@@ -299,3 +300,14 @@ def test_removed_key_is_named_while_the_failover_needs_the_operator():
     for _ in range(15):
         cluster.sees(dead(), locked_out)
     assert "safeguard" in [problem["kind"] for problem in cluster.status()["verdict"]["problems"]]
+
+
+def test_invalidated_slot_outdates_the_checks_and_is_named_for_a_standby_that_is_down():
+    def seeing(status):
+        primary = healthy(slots=(Slot("pg2", False, status, None),))
+        return reported(PAIR).sees(primary, gone()).sees(primary, gone())
+
+    before, after = seeing("extended"), seeing("lost")
+    assert symptoms(before.machine, Ongoing()) != symptoms(after.machine, Ongoing())
+    assert "pg2 is down, and its slot was invalidated." in after.status()["headline"][0]
+    assert "invalidated" not in before.status()["headline"][0]

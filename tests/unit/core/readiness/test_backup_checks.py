@@ -57,3 +57,18 @@ def test_consumer_behind_the_retained_wal_is_named(is_active, retained_bytes, ve
 def test_backup_server_is_not_an_unknown_standby(sender):
     (check,) = checks_of(sees(PG1, senders=(sender,))(healthy()), "unknown_walsenders")
     assert check.verdict is Verdict.PASS
+
+
+@pytest.mark.parametrize(
+    ("name", "status", "fix"),
+    [
+        ("vault", "lost", "pg_drop_replication_slot('vault')"),
+        ("vault", "unreserved", "catch up"),
+        ("vault", "extended", None),
+        ("pg2", "lost", None),
+    ],
+)
+def test_invalidated_slot_of_a_consumer_degrades_the_verdict(name, status, fix):
+    survey = sees(PG1, slots=(Slot(name, False, status, None),))(healthy())
+    checks = [check for check in checks_of(survey, "wal_consumers") if check.node == PG1]
+    assert [check.in_verdict and fix in check.fix for check in checks] == [True] * bool(fix)
