@@ -33,6 +33,13 @@ WITHOUT_ROOT := not lab and not systemd and not campaign
 	$(UV) pip install --quiet --no-deps --no-build-isolation -e .
 	@touch $@
 
+# Ansible has an environment of its own, so that `make demo` and `make test` do not fetch it.
+.cache/ansible/ready: requirements-ansible.lock | .venv/ready
+	$(PYTHON) -m venv --clear .cache/ansible
+	VIRTUAL_ENV=.cache/ansible $(BIN)/uv pip install --quiet --require-hashes -r $< || \
+	  .cache/ansible/bin/pip install --quiet --disable-pip-version-check --require-hashes -r $<
+	@touch $@
+
 ##@ Daily work
 .PHONY: help demo unit test lint types docs sim clean
 
@@ -72,10 +79,15 @@ clean: ## remove the virtual environment and caches
 	rm -rf .venv .mypy_cache .ruff_cache .pytest_cache .cache
 
 ##@ Before merging
-.PHONY: system-packages lab explore mutations ci
+.PHONY: system-packages lint-ansible lab explore mutations ci
 
 system-packages: ## install the system packages that the lab needs (Debian; root)
 	./tests/lab/install-packages
+
+lint-ansible: .cache/ansible/ready ## check the syntax of the Ansible role and its example, and run ansible-lint
+	cd deploy/ansible && export PATH="$(CURDIR)/.cache/ansible/bin:$$PATH" LC_ALL=C.UTF-8 && \
+	  ansible-playbook --syntax-check -i inventory.yml playbook.yml </dev/null && \
+	  ansible-lint --project-dir . </dev/null
 
 lab: .venv/ready ## run the tests on lab hosts with real sshd and injected faults (root)
 	$(BIN)/pytest $(AT_ONCE_IN_LAB) -m '(lab or systemd) and not campaign' tests
@@ -89,7 +101,7 @@ mutations: .venv/ready ## inject one defect at a time into decisions and effects
 	$(BIN)/python -m tests.sim.mutations.mutate --simulator --explore --unit --every 3 --seeds $(or $(SEEDS),60) --limit 12
 
 ci: .venv/ready ## run everything that CI runs (root)
-	$(MAKE) --jobs 2 --output-sync system-packages types
+	$(MAKE) --jobs 2 --output-sync system-packages types lint-ansible
 	$(MAKE) lint
 	$(BIN)/python -m compileall -q failoverd # lab hosts cannot cache bytecode
 	$(BIN)/pytest $(AT_ONCE_IN_CI) $(AGAIN) -m '$(WITHOUT_ROOT)' tests
@@ -128,7 +140,7 @@ bench-storms-mix: .venv/ready ## the same for failoverd alone, on 100 other seed
 	  --labs $(or $(LABS),3)
 
 ##@ Other features
-.PHONY: keeper keeper-storms slots sites redirect detection page
+.PHONY: keeper keeper-storms slots sites redirect detection page ansible
 
 keeper: .venv/ready ## test the keeper and `synchronous: strict` on lab hosts (root; LABS=2, ONLY=words)
 	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/keeper $(if $(ONLY),-k '$(ONLY)')
@@ -155,6 +167,9 @@ detection: .venv/ready ## test every failure condition on real servers and write
 page: .venv/ready ## test the status page in a real browser and update its screenshot in docs/ (root)
 	./tests/lab/install-browser
 	FAILOVERD_PICTURES=1 $(BIN)/pytest -n 0 -m lab tests/lab/daemon/page_in_a_browser.py
+
+ansible: .cache/ansible/ready ## run the Ansible role on hosts that really boot (root; ONLY=words, ANSIBLE_BIN=another version's directory)
+	$(BIN)/pytest -m campaign tests/lab/install/test_ansible.py $(if $(ONLY),-k '$(ONLY)')
 
 ##@ Long campaigns
 .PHONY: sim-long lab-long every-step installations next-installations versions test-newest soak soak-once
@@ -297,3 +312,5 @@ lock: .venv/ready ## update the lock files to the newest releases
 	$(BIN)/python packaging/lock_postgresql.py
 	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header \
 	  --no-annotate --constraint requirements.lock --extra dns -o requirements-daemon.lock pyproject.toml
+	printf 'ansible-core\nansible-lint\n' | $(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 \
+	  --generate-hashes --no-emit-index-url --no-header --no-annotate -o requirements-ansible.lock -

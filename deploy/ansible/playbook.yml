@@ -1,0 +1,7 @@
+---
+- name: Set up automatic failover for PostgreSQL
+  hosts: failoverd
+  become: true
+  gather_facts: false
+  roles:
+    - failoverd

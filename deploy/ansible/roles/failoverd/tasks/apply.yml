@@ -1,0 +1,39 @@
+---
+# `ready` is present once every step is done. The last task judges readiness, after the reload.
+- name: Set up the hosts and start the daemon
+  ansible.builtin.command:
+    argv: "{{ __failoverd_setup | flatten + ['--print' if ansible_check_mode else '--yes'] }}"
+  register: __failoverd_result
+  changed_when: (__failoverd_result.stdout | default('{}', true) | from_json).changed | default(false)
+  failed_when: __failoverd_result.rc != 0 and 'ready' not in __failoverd_result.stdout | default('{}', true) | from_json
+  check_mode: false
+  when: not __failoverd_is_predicted
+
+# A handler would be lost if a run failed after it had written the file.
+- name: Compare the configuration with the daemon's
+  ansible.builtin.command: failoverd check --config-only --json
+  register: __failoverd_comparison
+  changed_when: false
+
+- name: Reload or restart the daemon
+  ansible.builtin.service:
+    name: failoverd
+    state: "{{ 'restarted' if __failoverd_running.needs_restart else 'reloaded' }}"
+  vars:
+    __failoverd_running: "{{ ((__failoverd_candidate if ansible_check_mode else __failoverd_comparison).stdout | from_json).running }}"
+  when:
+    - not __failoverd_lacks_package
+    - __failoverd_running is mapping
+    - (__failoverd_running.differences + __failoverd_rotated_secrets) | length > 0
+
+- name: Check that the cluster is ready for a failover
+  ansible.builtin.command: failoverd check
+  register: __failoverd_check
+  until: __failoverd_check.rc == 0
+  retries: 3
+  delay: 5
+  changed_when: false
+  check_mode: false
+  when:
+    - failoverd_require_ready | bool
+    - not (ansible_check_mode and (__failoverd_is_predicted or __failoverd_result is changed))

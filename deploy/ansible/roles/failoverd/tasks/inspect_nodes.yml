@@ -1,0 +1,76 @@
+---
+- name: Check the inventory
+  ansible.builtin.assert:
+    that: item.holds
+    fail_msg: "{{ item.otherwise }}"
+    quiet: true
+  loop:
+    - holds: "{{ __failoverd_wanted | length > 0 }}"
+      otherwise: The group {{ failoverd_node_group }} has no hosts. Set failoverd_node_group to the group of the database hosts.
+    - holds: "{{ 'nodes' not in failoverd_cluster }}"
+      otherwise: The nodes come from the inventory. Move failoverd_cluster.nodes to the host variable failoverd_node.
+    - holds: "{{ (failoverd_cluster.failover | default({})).mode | default(failoverd_mode) == failoverd_mode }}"
+      otherwise: failoverd_cluster.failover.mode contradicts failoverd_mode. Remove it.
+    - holds: "{{ not failoverd_package_file or __failoverd_format in __failoverd_formats }}"
+      otherwise: failoverd_package_file must end with .deb or .rpm.
+    - holds: >-
+        {{ ansible_play_hosts_all | map('extract', hostvars) | map(attribute='failoverd_node_group', default=failoverd_node_group)
+           | select('eq', failoverd_node_group) | list | length == 1 }}
+      otherwise: Several hosts would monitor the group {{ failoverd_node_group }}. Give each host its own failoverd_node_group.
+  loop_control:
+    label: inventory
+
+- name: Read the daemon's status
+  ansible.builtin.command: failoverd status --json
+  register: __failoverd_status
+  changed_when: false
+  failed_when: false
+  check_mode: false
+
+- name: Find out whether a stopped daemon has been set up
+  ansible.builtin.stat:
+    path: /etc/systemd/system/multi-user.target.wants/failoverd.service
+  register: __failoverd_unit
+  when: __failoverd_status.rc != 0
+
+- name: Read the installed configuration
+  ansible.builtin.slurp:
+    src: "{{ __failoverd_config }}"
+  register: __failoverd_installed
+  failed_when: false
+  no_log: true  # A handwritten file can contain passwords.
+
+- name: List the nodes of the inventory and of the cluster
+  ansible.builtin.set_fact:
+    __failoverd_nodes: "{{ lookup('ansible.builtin.template', 'nodes.yaml.j2') | from_yaml }}"
+    __failoverd_is_running: "{{ __failoverd_status.rc == 0 }}"
+    __failoverd_clusters: "{{ __failoverd_running | map(attribute='cluster') | list or __failoverd_stopped | list }}"
+    __failoverd_known: "{{ __failoverd_monitored.nodes | default({}) | list }}"
+    __failoverd_primary: "{{ __failoverd_running | map(attribute='primary') | list }}"
+  vars:
+    __failoverd_running: "{{ [__failoverd_status.stdout | from_json] | flatten if __failoverd_status.rc == 0 else [] }}"
+    __failoverd_stopped: "{{ __failoverd_sections if __failoverd_unit.stat.exists | default(false) else {} }}"
+    __failoverd_monitored: "{{ __failoverd_running[0] if __failoverd_running else __failoverd_stopped[failoverd_cluster_name] | default({}) }}"
+
+- name: Refuse to drop a cluster or a node by accident
+  ansible.builtin.assert:
+    that: item.holds
+    fail_msg: "{{ item.otherwise }}"
+    quiet: true
+  loop:
+    - holds: "{{ __failoverd_clusters in [[], [failoverd_cluster_name]] }}"
+      otherwise: >-
+        This daemon monitors {{ __failoverd_clusters | join(', ') }}, and the role would leave only {{ failoverd_cluster_name }}.
+        It manages one cluster per host, which failoverd_cluster_name names.
+    - holds: "{{ __failoverd_unlisted | length == 0 }}"
+      otherwise: >-
+        The cluster has nodes that are not in the group {{ failoverd_node_group }}: {{ __failoverd_unlisted | join(', ') }}.
+        Add them to that group, or to failoverd_removed_nodes.
+    - holds: "{{ __failoverd_primary | intersect(__failoverd_leaving) | length == 0 }}"
+      otherwise: "{{ __failoverd_primary | join }} is the primary, so it cannot be removed. First run: failoverd switchover"
+    - holds: "{{ __failoverd_is_running or (__failoverd_joining + __failoverd_leaving) | length == 0 }}"
+      otherwise: "Adding or removing a node needs the daemon. First run: systemctl start failoverd"
+  loop_control:
+    label: cluster
+  vars:
+    __failoverd_unlisted: "{{ __failoverd_known | difference(__failoverd_inventory + failoverd_removed_nodes) | sort }}"

@@ -1,0 +1,47 @@
+---
+# Everything that can be refused by looking is refused before the first change.
+- name: Compare the inventory with the cluster
+  ansible.builtin.import_tasks: inspect_nodes.yml
+
+- name: Compare the secrets with their files
+  ansible.builtin.import_tasks: inspect_secrets.yml
+
+- name: Let root log in to the nodes
+  ansible.builtin.import_tasks: login.yml
+  when: failoverd_manage_login | bool
+
+- name: Install or upgrade the package
+  ansible.builtin.import_tasks: package.yml
+
+- name: Write the new secrets
+  ansible.builtin.import_tasks: write_secrets.yml
+  vars:
+    __failoverd_files: "{{ __failoverd_new_secrets }}"
+
+- name: Add and remove nodes
+  ansible.builtin.include_tasks: change_nodes.yml
+  when: (__failoverd_joining + __failoverd_leaving) | length > 0
+
+- name: Write the configuration
+  ansible.builtin.import_tasks: configure.yml
+  vars:
+    __failoverd_members: "{{ __failoverd_wanted }}"
+
+# Otherwise the files would hold secrets that the servers do not accept, until the next run.
+- name: Verify that a rotation can reach every server
+  ansible.builtin.command:
+    argv: "{{ __failoverd_setup | flatten + ['--print'] }}"
+  changed_when: false
+  check_mode: false
+  when:
+    - __failoverd_rotated_secrets | length > 0
+    - __failoverd_is_running
+    - not (ansible_check_mode and (__failoverd_lacks_package or __failoverd_template is changed))
+
+- name: Replace the rotated secrets
+  ansible.builtin.import_tasks: write_secrets.yml
+  vars:
+    __failoverd_files: "{{ __failoverd_rotated_secrets }}"
+
+- name: Apply the configuration and the secrets
+  ansible.builtin.import_tasks: apply.yml

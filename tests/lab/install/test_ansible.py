@@ -1,0 +1,319 @@
+"""The Ansible role and the commands of docs/automation.md, with the real ansible-core."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from hashlib import sha256
+
+import pytest
+import yaml
+
+from failoverd import __version__
+from tests.lab.harness.control_node import SECRETS, ControlNode
+from tests.lab.harness.machine import run
+from tests.lab.harness.package import (
+    INSTALLED_FROM,
+    PackagedSite,
+    debian_package,
+    debian_package_of,
+)
+from tests.lab.harness.powered import DebianServer
+from tests.lab.harness.python_tree import CHECKOUT
+from tests.support.releases import BEFORE_SMART_SHUTDOWN
+from tests.support.written import block
+
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(3000)]
+
+CHECK, APPLY = block("automation.md", "--check", __file__).splitlines()
+ROTATE = block("automation.md", "failoverd_rotate_secrets", __file__).strip()
+LATER = f"{__version__}.1"
+DEPENDENCIES = """\
+Name: dependencies
+Version: 1
+Release: 1
+Summary: Tells the empty RPM database of a Debian host what that host has
+License: none
+BuildArch: noarch
+Provides: python3.11, glibc = 2.36, libgcc, libstdc++, systemd = 252, findutils, coreutils, /bin/sh
+%description
+%files
+"""
+
+
+def changes_nothing(control, command):
+    before = control.fingerprint()
+    play = control.play(command)
+    assert control.fingerprint() ^ before == set(), play.summary
+    return play
+
+
+def assert_converged(control):
+    for command in (APPLY, CHECK):
+        play = changes_nothing(control, command)
+        assert play.changes == 0, play.summary
+
+
+def predict_and_apply(control, command=APPLY):
+    """Assert that check mode only predicts a change, and that the real run makes one."""
+    assert changes_nothing(control, f"{command} --check").changes > 0
+    before = control.fingerprint()
+    assert control.play(command).changes > 0
+    assert control.fingerprint() != before
+
+
+def assert_refused(control, reason, command=APPLY):
+    play = changes_nothing(control, command)
+    assert play.status != 0
+    assert reason in play.summary
+
+
+def logs_in(site, role, password):
+    """Return whether the role's password works from a host that has a rule for it."""
+    host = site.monitor if role == "failoverd" else site.standbys[0]
+    command = ["psql", "-XAtwh", site.primary.address, "-U", role, "postgres", "-c", "select 1"]
+    return host.run(command, env={"PGPASSWORD": password}, check=False).returncode == 0
+
+
+def process_ids(site):
+    return site.monitor.show("MainPID"), *(server.postmaster.pid for server in site.servers[:2])
+
+
+def install_on_empty_hosts(site, control):
+    predict_and_apply(control)
+    site.start_clients()
+    site.monitor.wait_ready()
+    status = site.status()
+    assert (status["primary"], list(status["nodes"])) == ("pg1", ["pg1", "pg2"])
+    assert site.has_keeper
+    assert logs_in(site, "failoverd", SECRETS["password"])
+    assert logs_in(site, "failoverd_replication", SECRETS["replication"])
+    site.monitor.run(["curl", "--fail", f"http://{site.primary.address}:8008/primary"])
+    assert_converged(control)
+
+
+def add_a_node(site, control):
+    pg3, before = site.server("pg3"), process_ids(site)
+    pg3.run(["sh", "-c", "pg_createcluster 15 main --start -- -N >/dev/null 2>&1 </dev/null"])
+    control.nodes["pg3"] = {"ansible_host": pg3.address, "failoverd_node": {"priority": "never"}}
+    play = control.play(APPLY)
+    assert play.status != 0
+    assert "unused default cluster" in play.summary
+    assert "pg3" not in (site.monitor.etc / "config.yaml").read_text()
+    control.variables["failoverd_move_aside"] = True
+    predict_and_apply(control)
+    site.wait_until_recovered()
+    assert list(site.status()["nodes"]) == ["pg1", "pg2", "pg3"]
+    assert process_ids(site) == before
+
+
+def repeat_after_a_failover(site, control):
+    site.wait(lambda: site.status()["dead_man"]["armed"], "the dead-man switch is armed")
+    site.kill_postmasters(site.server("pg1"))
+    site.wait(lambda: site.primary.name == "pg2", "pg2 takes over")
+    site.wait_until_recovered()
+    site.monitor.failoverd("ack")
+    site.wait(lambda: site.monitor.failoverd("check", check=False).returncode == 0, "it is ready")
+    play = changes_nothing(control, f"{APPLY} --limit monitor,pg1")
+    assert play.changes == 0, play.summary
+    assert (site.status()["primary"], len(site.status()["nodes"])) == ("pg2", 3)
+
+
+def refuse_accidents(site, control):
+    pg3 = control.nodes.pop("pg3")
+    assert_refused(control, "not in the group postgres: pg3")
+    control.nodes["pg3"] = pg3
+    removal = json.dumps({"failoverd_removed_nodes": [site.primary.name]})
+    assert_refused(control, "is the primary", f"{APPLY} -e '{removal}'")
+    control.variables["failoverd_cluster"]["rejoin_delay"] = "soon"
+    assert_refused(control, "rejoin_delay", CHECK)
+    assert_refused(control, "rejoin_delay")
+    del control.variables["failoverd_cluster"]["rejoin_delay"]
+    assert_refused(control, "keeper", f"""{APPLY} -e '{{"failoverd_cluster": {{}}}}'""")
+
+
+def remove_a_lost_node(site, control):
+    site.power_off(site.server("pg3"))
+    assert_refused(control, "cannot reach pg3")
+    assert "pg3" in site.status()["nodes"]
+    control.variables["failoverd_removed_nodes"] = ["pg3"]
+    predict_and_apply(control)
+    assert list(site.status()["nodes"]) == ["pg1", "pg2"]
+    assert site.primary.sql("select count(*) from pg_replication_slots where not active") == "0"
+
+
+def rotate_secrets(site, control):
+    key = control.project / "new_key"
+    run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key])
+    new = {name: f"rotated-{name}-4711" for name in SECRETS} | {"id_ed25519": key.read_text()}
+    control.secrets |= set(new.values())
+    control.variables["failoverd_secrets"] = new
+    assert_refused(control, "failoverd_rotate_secrets=true")
+    predict_and_apply(control, ROTATE)
+    for role, name in (("failoverd", "password"), ("failoverd_replication", "replication")):
+        assert logs_in(site, role, new[name])
+        assert not logs_in(site, role, SECRETS[name])
+    for server in site.surviving:
+        (line,) = (server.home / ".ssh/authorized_keys").read_text().splitlines()
+        assert key.with_suffix(".pub").read_text().split()[1] in line
+    assert_converged(control)
+
+
+def test_role_manages_a_cluster_through_its_life(lab):
+    site = PackagedSite(lab, 2, DebianServer)
+    site.create_cluster(with_standbys=False)
+    control = ControlNode(site, debian_package())
+    install_on_empty_hosts(site, control)
+    add_a_node(site, control)
+    repeat_after_a_failover(site, control)
+    refuse_accidents(site, control)
+    remove_a_lost_node(site, control)
+    rotate_secrets(site, control)
+    site.wait_until_protected()
+    control.assert_logs_have_no_secret()
+    site.assert_nothing_lost()
+
+
+def later_debian_package(directory):
+    tree = directory / "tree"
+    run(["dpkg-deb", "--raw-extract", debian_package(), tree])
+    run(["sed", "-i", f"s/^Version:.*/Version: {LATER}/", tree / "DEBIAN/control"])
+    run(["dpkg-deb", "-Znone", "--build", tree, directory / "later.deb"], timeout_s=300)
+    return directory / "later.deb"
+
+
+def take_over_and_upgrade(site, control):
+    """The earlier build has the same version number, and none of the options that the role uses."""
+    control.nodes["pg3"] = {"ansible_host": site.server("pg3").address}
+    for name in ("failoverd_secrets", "failoverd_health_port", "failoverd_cluster"):
+        del control.variables[name]
+    daemon, *servers = process_ids(site)
+    password = (site.monitor.etc / "password").read_text()
+    predict_and_apply(control)
+    assert "--config-only" in site.monitor.failoverd("check", "--help").stdout
+    assert process_ids(site)[0] != daemon
+    assert list(process_ids(site)[1:]) == servers
+    assert (site.monitor.etc / "password").read_text() == password
+    assert_converged(control)
+
+
+def remove_a_running_node(site, control):
+    del control.nodes["pg3"]
+    control.variables["failoverd_removed_nodes"] = ["pg3"]
+    predict_and_apply(control)
+    assert list(site.status()["nodes"]) == ["pg1", "pg2"]
+    assert site.server("pg3").postmaster is None
+
+
+def change_settings(site, control):
+    before = process_ids(site)
+    control.variables["failoverd_mode"] = "manual"
+    control.variables["failoverd_require_ready"] = False
+    predict_and_apply(control)
+    assert (site.status()["mode"], process_ids(site)) == ("manual", before)
+    control.variables["failoverd_mode"] = "automatic"
+    control.variables["failoverd_daemon"] = {"listen": "127.0.0.1:9188"}
+    del control.variables["failoverd_require_ready"]
+    assert control.play(APPLY).changes > 0
+    site.monitor.run(["curl", "--fail", "http://127.0.0.1:9188/metrics"])
+
+
+def upgrade_from_a_repository(site, control):
+    monitor, package = site.monitor, later_debian_package(site.lab.directory)
+    repository = monitor.path("/srv/packages")
+    repository.mkdir(parents=True)
+    content = package.read_bytes()
+    (repository / "later.deb").write_bytes(content)
+    (repository / "Packages").write_text(
+        f"Filename: ./later.deb\nSize: {len(content)}\nSHA256: {sha256(content).hexdigest()}\n"
+        + run(["dpkg-deb", "--field", package]).stdout
+    )
+    sources = "deb [trusted=yes] file:/srv/packages ./"
+    script = f"rm -rf /etc/apt/sources.list.d/*; echo '{sources}' >/etc/apt/sources.list"
+    monitor.run(["sh", "-ec", f"{script}; apt-get update"])
+    del control.variables["failoverd_package_file"]
+    control.variables["failoverd_package"] = f"failoverd={LATER}"
+    daemon = monitor.show("MainPID")
+    predict_and_apply(control)
+    assert LATER in monitor.run(["dpkg-query", "--show", "failoverd"]).stdout
+    assert monitor.show("MainPID") != daemon
+    assert changes_nothing(control, APPLY).changes == 0
+
+
+def run_the_commands_for_scripts(site, _):
+    def output_of(words):
+        script = f"cd /root\n{block('automation.md', words, __file__)}"
+        return site.monitor.run(["sh", "-ec", script], timeout_s=120).stdout
+
+    switchover = [json.loads(output_of("switchover"))["changed"] for _ in range(2)]
+    assert (switchover, site.status()["primary"]) == ([True, False], "pg2")
+    candidate = yaml.safe_load((site.monitor.etc / "config.yaml").read_text())
+    candidate["clusters"]["main"]["rejoin_delay"] = "5min"
+    site.monitor.path("/root/new.yaml").write_text(yaml.safe_dump(candidate))
+    assert "rejoin_delay" in output_of("--config-only")
+
+
+def report_a_rule_that_a_template_lacks(site, control):
+    standby, hba = site.standbys[0], "/etc/postgresql/15/main/pg_hba.conf"
+    standby.run(["sed", "-i", "/failoverd_replication/d", hba])
+    text = standby.run(["cat", hba]).stdout
+    control.variables["failoverd_pg_hba_is_templated"] = True
+    play = control.play(APPLY)
+    assert play.status != 0
+    assert f"failoverd_replication {site.primary.address}/32" in play.output
+    assert standby.run(["cat", hba]).stdout == text
+
+
+def site_of_the_earlier_release(lab):
+    site = PackagedSite(lab, 2, DebianServer)
+    site.create_cluster()
+    site.prepare_login()
+    site.monitor.path(INSTALLED_FROM).write_bytes(
+        debian_package_of(BEFORE_SMART_SHUTDOWN).read_bytes()
+    )
+    site.monitor.run(["dpkg", "--install", INSTALLED_FROM], timeout_s=180)
+    site.repeat_setup()
+    site.start_clients()
+    site.wait_until_protected()
+    return site
+
+
+def test_role_takes_over_an_installation_and_upgrades_it(lab):
+    site = site_of_the_earlier_release(lab)
+    control = ControlNode(site, debian_package())
+    take_over_and_upgrade(site, control)
+    remove_a_running_node(site, control)
+    change_settings(site, control)
+    upgrade_from_a_repository(site, control)
+    run_the_commands_for_scripts(site, control)
+    report_a_rule_that_a_template_lacks(site, control)
+    site.wait_for_writes()
+    site.assert_nothing_lost()
+
+
+def test_role_installs_and_upgrades_the_rpm_with_dnf(lab, tmp_path):
+    site = PackagedSite(lab, 1, DebianServer)
+    site.create_cluster()
+    monitor, (package,) = site.monitor, debian_package().parent.glob("*.rpm")
+    monitor.path("/root/dependencies.spec").write_text(DEPENDENCIES)
+    # Debian's rpm keeps its database in the home directory, where dnf does not look.
+    script = """
+        mkdir -p /etc/rpm; echo '%_dbpath /var/lib/rpm' >/etc/rpm/macros
+        mkdir -p /etc/dnf/vars; echo 9 >/etc/dnf/vars/releasever
+        rpmbuild -bb /root/dependencies.spec
+        rpm --install /root/rpmbuild/RPMS/noarch/dependencies-1-1.noarch.rpm
+    """
+    monitor.run(["sh", "-ec", script])
+    control = ControlNode(site, package)
+    control.variables["failoverd_package_file"] = "{{ playbook_dir }}/failoverd.rpm"
+    predict_and_apply(control)
+    assert changes_nothing(control, APPLY).changes == 0
+
+    run(["dpkg-deb", "--extract", debian_package(), tmp_path / "tree"])
+    builder = [CHECKOUT / "packaging/rpm/build", tmp_path / "tree", LATER, tmp_path]
+    run(builder, timeout_s=600)
+    shutil.move(next(tmp_path.glob("*.rpm")), control.project / "failoverd.rpm")
+    daemon = monitor.show("MainPID")
+    predict_and_apply(control)
+    assert LATER in monitor.run(["rpm", "--query", "failoverd"]).stdout
+    assert monitor.show("MainPID") != daemon
