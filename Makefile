@@ -140,7 +140,11 @@ bench-storms-mix: .venv/ready ## the same for failoverd alone, on 100 other seed
 	  --labs $(or $(LABS),3)
 
 ##@ Other features
-.PHONY: keeper keeper-storms slots sites redirect detection page ansible
+.PHONY: alerts keeper keeper-storms slots sites redirect detection page ansible
+
+alerts: .venv/ready ## check which notifications each fault causes, with a real Prometheus and Alertmanager (root; LABS=2)
+	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/daemon/test_alert_deliveries.py \
+	  tests/lab/daemon/test_alertmanager.py tests/lab/daemon/test_prometheus.py
 
 keeper: .venv/ready ## test the keeper and `synchronous: strict` on lab hosts (root; LABS=2, ONLY=words)
 	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/keeper $(if $(ONLY),-k '$(ONLY)')

@@ -563,6 +563,7 @@ def _node_problems(cluster: ClusterMetrics) -> Samples:
     present = {
         (problem.subject if problem.subject in nodes else "", problem.kind)
         for problem in cluster.verdict.problems
+        if problem.level is not Level.PENDING  # A rolling restart causes it.
     }
     return _counted(dict.fromkeys(present, 1), (*nodes, ""), (Kind.DISK_FULL, Kind.REPLICATION))
 

@@ -13,20 +13,33 @@ from tests.support.metrics import samples
 
 ROOT = Path(__file__).parents[2]
 RULES = ROOT / "deploy" / "prometheus" / "failoverd.rules.yml"
+ALERTMANAGER = RULES.with_name("failoverd.alertmanager.yml")
 DASHBOARD = ROOT / "deploy" / "grafana" / "failoverd.json"
 RUNBOOKS = ROOT / "docs" / "runbooks"
 SELECTOR = re.compile(r"(failoverd_\w+)(?:\{([^}]*)\})?")
-MATCHER = re.compile(r'(\w+)(=~|!=|=)"([^"]*)"')
+# Prometheus renames a metric's own label `job` to `exported_job`.
+MATCHER = re.compile(r'(?:exported_)?(\w+)(=~|!~|!=|=)"([^"]*)"')
 GROUPED = re.compile(r"\bby \(([^)]*)\)")
 LEGEND = re.compile(r"\{\{\s*(\w+)\s*\}\}")
 OF_PROMETHEUS = {"instance", "job", "le"}
 
 
-def alerts():
-    """Return every alert rule in the rules file."""
+def rules():
+    """Return every alerting and recording rule in the rules file."""
     return [
         rule for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]
     ]
+
+
+def alerts():
+    return [rule for rule in rules() if "alert" in rule]
+
+
+def rule_queries() -> Iterator[str]:
+    """Yield each selector in the rules, including those in the queries of their texts."""
+    for rule in rules():
+        for text in (rule["expr"], *rule.get("annotations", {}).values()):
+            yield from (selector[0] for selector in SELECTOR.finditer(text))
 
 
 def dashboard():
@@ -63,7 +76,7 @@ def unserved(query: str, exposition: str) -> list[str]:
             continue
         for label, relation, value in MATCHER.findall(matchers):
             values = {sample.labels.get(label) for sample in matching}
-            wanted = value.split("|") if relation == "=~" else [value]
+            wanted = value.split("|") if "~" in relation else [value]
             for wanted_value in wanted:
                 if label not in matching[0].labels and label not in OF_PROMETHEUS:
                     problems.append(f"{name} has no label {label}")

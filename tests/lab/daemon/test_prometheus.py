@@ -11,6 +11,14 @@ from tests.support import monitored
 
 pytestmark = pytest.mark.lab
 
+OF_OTHER_FEATURES = (
+    "failoverd_keeper_",
+    "failoverd_synchronous_relaxed",
+    "failoverd_redirect_end_to_end",
+    "failoverd_application_ok",
+)
+"""tests/unit/observability/test_alert_rules.py checks the queries for these metrics."""
+
 
 def test_alert_rules_pass_promtool():
     run(["promtool", "check", "rules", monitored.RULES])
@@ -21,7 +29,9 @@ def test_alert_rules_pass_promtool():
 
 
 def wrong_queries(exposition):
-    queries = [*monitored.queries(), *(rule["expr"] for rule in monitored.alerts())]
+    """Check the queries, except for metrics of features that this cluster does not have."""
+    queries = [*monitored.queries(), *monitored.rule_queries()]
+    queries = [query for query in queries if not query.startswith(OF_OTHER_FEATURES)]
     return [wrong for query in queries for wrong in monitored.unserved(query, exposition)]
 
 

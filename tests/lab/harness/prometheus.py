@@ -28,7 +28,7 @@ ASK = "import sys, urllib.request as r; print(r.urlopen(sys.argv[1], timeout=5).
 
 def hurried(rules: str) -> str:
     """Return the rules with their durations shortened to seconds and nothing else changed."""
-    return re.sub(r"\[\d+m\]", "[15s]", re.sub(r"\bfor: \w+", "for: 1s", rules))
+    return re.sub(r"\[\d+m\]", "[15s]", re.sub(r"\b(for|interval): \w+", r"\1: 1s", rules))
 
 
 class Prometheus:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import replace
 
 import pytest
+import yaml
 
 from failoverd.core.facts.cluster import WallTime
 from failoverd.core.policy import TargetPolicy
@@ -38,7 +38,8 @@ def exposition():
     metrics = told(failover_and_maintenance(), told(Story().all_well()))
     verified = {"result": "verified", "sentence": ""}
     main = metrics.clusters["main"]
-    main.policy = replace(main.policy, targets={"dns": TargetPolicy()}, keeper=True)
+    targets = {"dns": TargetPolicy()}
+    main.policy = replace(main.policy, targets=targets, keeper=True, synchronous_strict=True)
     main.end_to_end = {"targets": {"dns": verified}, "application": verified}
     return b"".join(served(metrics)).decode()
 
@@ -64,20 +65,16 @@ def test_runbook_pages_that_released_alerts_link_to_remain():
 
 
 def test_alerts_panels_and_legends_query_only_served_metrics(exposition):
-    queries = [rule["expr"] for rule in ALERTS.values()] + list(monitored.queries())
+    queries = [*monitored.rule_queries(), *monitored.queries()]
     queries += [f"{query} by ({label})" for query, label in monitored.legends()]
     assert [wrong for item in queries for wrong in monitored.unserved(item, exposition)] == []
 
 
-def test_alert_annotations_use_only_labels_that_the_query_keeps(exposition):
-    for rule in ALERTS.values():
-        metric = monitored.SELECTOR.search(rule["expr"])[1]
-        served = monitored.samples(exposition)
-        labels = set().union(*(item.labels for item in served if item.name == metric))
-        groups = monitored.GROUPED.findall(rule["expr"])
-        for label in re.findall(r"\$labels\.(\w+)", " ".join(rule["annotations"].values())):
-            assert label in labels, rule["alert"]
-            assert all(label in re.split(r",\s*", group) for group in groups), rule["alert"]
+def test_text_of_every_alert_is_tested_with_promtool():
+    """Only an evaluation shows that a text's labels and queries have values."""
+    tests = yaml.safe_load(monitored.RULES.with_suffix(".test.yml").read_text())["tests"]
+    cases = [case for test in tests for case in test.get("alert_rule_test", ())]
+    assert {case["alertname"] for case in cases if case.get("exp_alerts")} == set(ALERTS)
 
 
 def test_query_for_unknown_metric_or_label_is_detected(exposition):
