@@ -26,7 +26,7 @@ RECEIVERS = of(
         "        if node in policy.nodes and _requirement(current) != _requirement(wanted):\n", "        if False:\n",
      "With `strict`, a standby that is promoted by hand would commit asynchronously."),
     ("keeper-named-alone",
-        "    if len(standbys) < count:\n        standbys = promotable\n", "",
+        "    if len(standbys) < count:\n", "    if False:\n",
      "Only the keeper is named, so commits hang without the daemon although the standby is back."),
     ("keeper-never-named",
         "    names += keeper if has_keeper or receivers < count or observed_keeper(machine) else []\n", "",
