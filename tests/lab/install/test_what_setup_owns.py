@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import re
 
 import pytest
 
 from tests.lab.harness.booted_cluster import HBA, FailoverdSite
-from tests.lab.harness.newcomer import fixes
 from tests.lab.harness.powered import DebianServer
 from tests.lab.harness.server import DATA_DIR
 from tests.support.written import ROOT
@@ -109,43 +109,51 @@ def installation(server):
     return {*lines(server, script), *rules_of(server), server.sql("show wal_keep_size")}
 
 
-def warnings_of(site):
-    output = site.monitor.failoverd("check", check=False, timeout_s=200).stdout
-    return output, {fix.words for word in ("FAIL", "warn") for fix in fixes(output, word)}
+def problems_of(site):
+    """Return the node and the first fix of each check that warns or fails."""
+    output = site.monitor.failoverd("check", "--json", check=False, timeout_s=200).stdout
+    checks = [c for c in json.loads(output)["main"]["checks"] if c["verdict"] in ("warn", "fail")]
+    print(*(f"{c['node']} {c['check']}: {c['sentence']}\n  {c['fix']}" for c in checks), sep="\n")  # noqa: T201
+    return {(check["node"], check["fix"].partition("   #")[0]) for check in checks}
 
 
-def repair(site, servers, removal):
-    """Run a removal on the servers, and paste the fix. Return what is wrong, or ""."""
-    complete, (_, usual) = list(map(installation, servers)), warnings_of(site)
-    for server in servers:
+def repair(site, removals, *, on_each_node):
+    """Run a removal on each server, paste the fix, and yield what went wrong.
+
+    With `on_each_node`, each removal must be reported for its own node.
+    """
+    complete = list(map(installation, site.servers))
+    print("=====", *removals, sep="\n")  # noqa: T201
+    for server, removal in zip(site.servers, removals, strict=True):
         server.run(["sh", "-ec", f"{removal}\nsystemctl daemon-reload\n{RELOAD}"])
-    output, printed = warnings_of(site)
-    commands = sorted(words for words in printed - usual if words.startswith("failoverd setup"))
-    print(f"=== {removal}\n{output}")  # noqa: T201
-    words = (commands or ["failoverd setup"])[0].split()[1:]
+    advice = {node: fix for node, fix in problems_of(site) if fix.startswith("failoverd setup")}
+    words = max(advice.values(), default="failoverd setup").split()[1:]
     setup = site.monitor.failoverd(*words, "--yes", check=False, timeout_s=200)
+    for server, removal, whole in zip(site.servers, removals, complete, strict=True):
+        if not (server.name in advice if on_each_node else advice):
+            yield f"check does not advise setup after: {removal}"
+        if lost := whole - installation(server):
+            yield f"{removal} has cost {lost}: {setup.stdout}{setup.stderr}"
     site.wait_until_protected()
-    if not commands:
-        return f"check does not advise setup after: {removal}"
-    lost = [whole - installation(server) for whole, server in zip(complete, servers, strict=True)]
-    return f"{removal} has cost {lost}: {setup.stdout}{setup.stderr}" if any(lost) else ""
 
 
 @pytest.mark.campaign
 def test_check_notices_each_removal_and_its_fix_restores_everything(lab):
     options = ["--health-port", "8008"]
     site = FailoverdSite.build(lab, setup_options=options, create=create_without_kept_wal)
-    files = sorted(line for line in installation(site.standbys[0]) if line.startswith("/"))
+    assert not [fix for _, fix in problems_of(site) if fix.startswith("failoverd setup")]
+    files = sorted(line for line in installation(site.primary) if line.startswith("/"))
     assert len(files) > 15
+    removals, problems = [f"rm -r {file}" for file in files], []
+    removals.append(f"sed -i '/failoverd_health peer/s/peer/reject/' {HBA_FILE}")
+    for pair in zip(removals[::2], [*removals[1::2], removals[0]], strict=False):
+        problems += repair(site, pair, on_each_node=True)
     reset = "su postgres -c \"psql -c 'alter system reset wal_keep_size'\""
-    replace_rules = f"printf '%s' '{HBA}' >{HBA_FILE}"
-    problems = [repair(site, site.standbys, f"rm -r {file}") for file in files]
-    on_every_node = (
+    for removal in (
         *(f"sed -i '/\"{role}\"/d' {HBA_FILE}" for role in ROLES),
-        f"sed -i '/failoverd_health peer/s/peer/reject/' {HBA_FILE}",
         reset,
-        f"{replace_rules}; {reset}; rm -r {' '.join(files)}",
-    )
-    problems += [repair(site, site.servers, removal) for removal in on_every_node]
-    assert list(filter(None, problems)) == []
-    assert site.promotions() == []
+        f"printf '%s' '{HBA}' >{HBA_FILE}; {reset}; rm -r {' '.join(files)}",
+    ):
+        problems += repair(site, [removal, removal], on_each_node=False)
+    print(*problems, sep="\n")  # noqa: T201
+    assert (problems, site.promotions()) == ([], [])
