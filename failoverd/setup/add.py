@@ -34,7 +34,7 @@ from failoverd.setup.plan import (
     with_recorded_rules,
 )
 from failoverd.setup.plan_text import NO_INTERRUPTION
-from failoverd.setup.run_steps import read_secrets, what_is_left
+from failoverd.setup.run_steps import end_login_pause, read_secrets, what_is_left
 from failoverd.setup.session import (
     Session,
     member_on,
@@ -210,6 +210,7 @@ def _adopt(addition: _Addition, standby: Member) -> None:
         introduction = f"{name} already runs a standby of this cluster, so nothing is copied."
         _confirm_plan(addition, introduction, [*pending, *slots, *edit.steps])
     session.plan.carry_out_together(pending, addition.shells)
+    end_login_pause(pending, session.local, edit.cluster)
     for step in slots:  # The slot must exist before the standby asks for it.
         session.plan.carry_out_together([step], addition.shells)
     session.write_configuration(edit)
@@ -279,6 +280,7 @@ def _create(addition: _Addition) -> None:
     session.unfinished.keep(name, _PREPARING)
     session.record.add_all([(step, addition.host.target) for step in inherited])
     session.plan.carry_out_together(pending, addition.shells)
+    end_login_pause(pending, session.local, edit.cluster)
     session.write_configuration(edit)
     session.unfinished.keep(name, _COPYING)
     _copy(addition, is_running=False)

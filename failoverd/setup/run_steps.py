@@ -11,12 +11,15 @@ import asyncssh
 
 from failoverd.changes import begin_change
 from failoverd.config.grants import verifier
+from failoverd.config.models import Cluster
+from failoverd.config.policy import node_settings
 from failoverd.host_program.program import utilities_for
 from failoverd.setup.findings import Found, read_host
 from failoverd.setup.hosts import Answer, SetupError, Shell
 from failoverd.setup.plan import Secrets
 from failoverd.setup.preconditions import refuse_impossible, run_on_hosts
 from failoverd.setup.record import Record, read_file
+from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import DONE, TO_DO, Step
 
 _CONNECTION_LOST = 255
@@ -122,6 +125,15 @@ def carry_out_together(
     for step, status, output in results:
         if status != 0:
             raise _failure(step, Answer(status, output, ""))
+
+
+def end_login_pause(done: Sequence[Step], local: Shell, cluster: Cluster) -> None:
+    """Make the daemon log in at once to the hosts that have just been given its key.
+
+    After refused logins it pauses, unless known_hosts has been written since.
+    """
+    for node in {step.node for step in done if step.kind is Kind.AUTHORIZED_KEY}:
+        local.run(f"touch -c {shlex.quote(str(node_settings(cluster, node).ssh.host_keys))}")
 
 
 def _failure(step: Step, result: Answer) -> SetupError:

@@ -154,7 +154,7 @@ def marker_step(member: Member, path: str = "") -> Step:
 
 
 def _reload_step(member: Member) -> Step:
-    title = "reload PostgreSQL, because pg_hba.conf has changed"
+    title = "a reload for the changed pg_hba.conf"
     arguments = steps.server_arguments(member)
     return Step(member.name, title, Kind.RELOAD, arguments, reversible=False, summary=title)
 

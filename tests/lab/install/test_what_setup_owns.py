@@ -68,16 +68,9 @@ def differences(patterns, items):
     return unlisted, {entry for entry, p in patterns.items() if not any(map(p.fullmatch, items))}
 
 
-def create_without_kept_wal(site):
-    site.create_cluster()
-    for server in site.servers:
-        server.run(["sed", "-i", "/^wal_keep_size/d", HBA_FILE.replace("pg_hba", "postgresql")])
-        server.run(RELOAD.split())
-
-
 def test_manual_lists_exactly_what_setup_changes(lab):
     site = FailoverdSite(lab, 1, DebianServer)
-    create_without_kept_wal(site)
+    site.create_cluster()
     site.prepare_login()
     before = {server: contents(server) for server in site.servers}
     for host in site.hosts:
@@ -104,7 +97,7 @@ def installation(server):
     """Return the checksums of the listed files that do not change by themselves, and the rules."""
     files = [e for e in listed("On each") if not e.startswith(("DATA", "HOME/.failoverd"))]
     globs = " ".join(files).replace("UNIT", "postgresql*15-main").replace("HOME", "~postgres")
-    units = "systemctl is-active failoverd-health.socket 'failoverd-watcher-*'"
+    units = "systemctl show -p Id,ActiveState failoverd-health.socket 'failoverd-watcher-*' | xargs"
     script = f"for file in {globs}; do ls -d $file && md5sum $file; done 2>/dev/null; {units}; :"
     return {*lines(server, script), *rules_of(server), server.sql("show wal_keep_size")}
 
@@ -112,7 +105,8 @@ def installation(server):
 def problems_of(site):
     """Return the node and the first fix of each check that warns or fails."""
     output = site.monitor.failoverd("check", "--json", check=False, timeout_s=200).stdout
-    checks = [c for c in json.loads(output)["main"]["checks"] if c["verdict"] in ("warn", "fail")]
+    checks = json.loads(output)["clusters"]["main"]["checks"]
+    checks = [check for check in checks if check["verdict"] in ("warn", "fail")]
     print(*(f"{c['node']} {c['check']}: {c['sentence']}\n  {c['fix']}" for c in checks), sep="\n")  # noqa: T201
     return {(check["node"], check["fix"].partition("   #")[0]) for check in checks}
 
@@ -139,8 +133,7 @@ def repair(site, removals, *, on_each_node):
 
 @pytest.mark.campaign
 def test_check_notices_each_removal_and_its_fix_restores_everything(lab):
-    options = ["--health-port", "8008"]
-    site = FailoverdSite.build(lab, setup_options=options, create=create_without_kept_wal)
+    site = FailoverdSite.build(lab, setup_options=["--health-port", "8008"])
     assert not [fix for _, fix in problems_of(site) if fix.startswith("failoverd setup")]
     files = sorted(line for line in installation(site.primary) if line.startswith("/"))
     assert len(files) > 15
