@@ -77,6 +77,11 @@ class Installed:
         return [steps.authorized_key(self.member, m[3], m[1], m[2]) for m in matches]
 
     @property
+    def has_marked_rules(self) -> bool:
+        """Return whether pg_hba.conf has setup's comments, which a template may have copied."""
+        return _BLOCK.search("\n".join(self.facts.get("hba", ()))) is not None
+
+    @property
     def rule_blocks(self) -> list[Step]:
         """Return a step for each block of rules that setup has written to pg_hba.conf."""
         if self.member.host.has_templated_rules:

@@ -33,7 +33,7 @@ from failoverd.setup.record import Record
 from failoverd.setup.record_entry import Entry, entry_of
 from failoverd.setup.step_kinds import Kind
 from failoverd.setup.synchronous import SETTING, depends_on_keeper
-from failoverd.setup.templates import Templates
+from failoverd.setup.templates import MARKER, Templates
 from failoverd.setup.undo_steps import Result, Undone, label, undo_script
 from failoverd.setup.undo_survey import Survey, nodes_to_survey, survey_nodes
 from failoverd.text import listed, they
@@ -358,6 +358,9 @@ class _Undo:
         """Return the result for a change that must not or cannot be undone, and otherwise None."""
         if self._templates.owns(entry):
             return Undone(entry, Result.LEFT, "a template owns that file")
+        host = self._survey.hosts.get(entry.target)
+        if entry.path.endswith(f"/{MARKER}") and host and host.has_marked_rules:
+            return Undone(entry, Result.LEFT, "pg_hba.conf looks as if setup had edited it")
         target, shell = entry.target, self.shells[entry.target]
         path = "" if entry.node else entry.path
         is_role = entry.is_role and entry.arguments["role"] == self._role

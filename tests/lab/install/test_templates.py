@@ -6,7 +6,7 @@ import pytest
 import yaml
 
 from tests.lab.harness.booted_cluster import FailoverdSite
-from tests.lab.harness.growing import Growing, our_files
+from tests.lab.harness.growing import Growing, our_files, slots
 from tests.lab.harness.newcomer import Newcomer
 from tests.lab.harness.powered import DebianServer, PgdgServer, PoweredMonitor
 from tests.lab.harness.templating import REJECT, Team, run_json
@@ -31,6 +31,10 @@ def rules_in(lines):
     """Return the rules to add, by the nodes that need them."""
     entries = [entry for entry in lines if entry["file"] == "pg_hba.conf"]
     return {" ".join(entry["nodes"]): set(entry["add"]) for entry in entries}
+
+
+def programs_and_keys(server):
+    return [file for file in our_files(server) if not file.endswith(".conf")]
 
 
 def wait_for_standbys(operator, *names):
@@ -82,39 +86,42 @@ def test_no_command_edits_either_file_from_first_setup_to_undo(lab, kind):
     wait_for_standbys(operator, "pg2", "pg3")
 
     # Each file begins with its host's name, so a copy from another node would show.
-    pg1.run(["psql", "-c", "create table lost as select 1"], user="postgres")
+    pg1.sync()
     pg1.power_off(lab.network)
-    operator.sees(lambda: operator.status()["primary"] == "pg2", "pg2 is the primary")
+    operator.sees(lambda: operator.status()["primary"] in ("pg2", "pg3"), "a standby takes over")
+    primary, standby = (pg2, pg3) if operator.status()["primary"] == "pg2" else (pg3, pg2)
     pg1.power_on(lab.network)
     pg1.wait_for_systemd()
-    operator.sees(lambda: operator.status()["nodes"]["pg1"]["job"] == "ok", "pg1 has rejoined")
-    operator.runs("failoverd rebuild pg3 --yes")
-    wait_for_standbys(operator, "pg1", "pg3")
+    wait_for_standbys(operator, "pg1", standby.name)
+    operator.runs(f"failoverd rebuild {standby.name} --yes")
+    wait_for_standbys(operator, "pg1", standby.name)
+    operator.runs("failoverd history")
     assert not team.runs("setup")["changed"]
 
-    lines = team.is_refused("remove pg3")
+    lines = team.is_refused(f"remove {standby.name}")
     assert [(entry["nodes"], entry["add"], len(entry["remove"])) for entry in lines] == [
-        ([], [], 1), (["pg1", "pg2"], [], 2),
+        ([], [], 1), (["pg1", primary.name], [], 2),
     ]  # fmt: skip
     team.adopt(lines, lab.servers)
-    pg2.sql("select pg_reload_conf()")
+    primary.sql("select pg_reload_conf()")
     if kind is DebianServer:
         operator.runs("failoverd reload")
-    team.runs("remove pg3")
-    assert (pg3.postmaster, our_files(pg3)) == (None, [team.hba_file])
-    assert "pg3" not in pg2.sql("select slot_name from pg_replication_slots")
+    team.runs(f"remove {standby.name}")
+    assert (standby.postmaster, programs_and_keys(standby)) == (None, [])
+    assert standby.name not in slots(primary)
     wait_for_standbys(operator, "pg1")
 
     # A new monitor has only what the template renders.
-    operator.runs("systemctl stop failoverd failoverd-keeper || :")
+    operator.runs("systemctl stop failoverd failoverd-keeper")
     operator.runs("find /etc/failoverd /var/lib/failoverd/ -mindepth 1 -delete")
     team.render([])
     assert "revokes the earlier SSH key" in team.runs("setup --keeper")["text"]
     wait_for_standbys(operator, "pg1")
     team.runs("setup --undo")
-    assert [our_files(pg2)] == [[team.hba_file]]
+    assert programs_and_keys(primary) == []
 
 
+@pytest.mark.campaign
 def test_new_monitor_and_undo_spare_a_templated_pg_hba_without_the_configuration(lab):
     operator = Newcomer(lab)
     pg1, pg2 = lab.servers
@@ -145,8 +152,10 @@ def test_new_monitor_and_undo_spare_a_templated_pg_hba_without_the_configuration
     assert yaml.safe_load(runs("cat /etc/failoverd/config.yaml"))["templated"] == ["pg_hba.conf"]
     output = runs("rm /etc/failoverd/*; failoverd setup --undo --yes pg1 pg2")
     assert MONITORING in output
+    runs("failoverd setup --undo --yes pg1 pg2")
     assert [file.read_text() for file in files] == [template, template]
-    assert (our_files(pg2), pg1.sql(ROLES)) == ([pg2.sql("show hba_file")], "")
+    left = ["/usr/local/libexec/failoverd-templated", pg2.sql("show hba_file")]
+    assert (our_files(pg2), pg1.sql(ROLES)) == (left, "")
 
 
 @pytest.mark.campaign

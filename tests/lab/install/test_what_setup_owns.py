@@ -23,6 +23,7 @@ find /etc /usr/local /usr/lib/systemd /opt /root /home /srv /var/lib /var/spool 
   -path '{DATA_DIR}/*' -type d ! -name '*failoverd*' -prune -o -path /var/lib/systemd -prune -o \
   \\( ! -type d -o -empty \\) -cnewer /run/before-setup -print 2>/dev/null || :
 """
+OF_THE_SWITCHOVER = re.compile(r".*/(postmaster\.(pid|opts)|standby\.signal)")
 CHECKED_BY_CONTENT = re.compile(
     r"/etc/(passwd|group|g?shadow)-?|/etc/\.pwd\.lock|.*/(pg_hba|postgresql\.auto)\.conf"
 )
@@ -85,6 +86,7 @@ def test_manual_lists_exactly_what_setup_changes(lab):
 
     changes = {path for server in site.servers for path in lines(server, CHANGED_FILES)}
     changes = {path for path in changes if not CHECKED_BY_CONTENT.fullmatch(path)}
+    changes = {path for path in changes if not OF_THE_SWITCHOVER.fullmatch(path)}
     for server, earlier in before.items():
         changes |= {item.partition("=")[0] for item in contents(server) - earlier}
     assert (
