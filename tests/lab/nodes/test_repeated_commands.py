@@ -80,6 +80,16 @@ def test_repeated_commands_change_nothing_and_say_so(lab):
     assert "clusters.main.nodes.pg1.host: 192.0.2.11 -> 192.0.2.99" in differences
     assert not operator.leaves_all_alone("-c /tmp/new remove pg1 --yes", 3)
 
+    # Dropping a setting whose effect would remain is valid, but a reload would refuse it.
+    operator.runs("cp /etc/failoverd/config.yaml /tmp/old")
+    operator.config.write_text(operator.config.read_text() + "    synchronous: managed\n")
+    operator.runs("failoverd reload")
+    lab.servers[1].wait_for_sql("show synchronous_standby_names", 'ANY 1 ("pg1")', 60)
+    operator.sees(
+        lambda: "would be refused" in operator.runs("failoverd -c /tmp/old check --config-only"),
+        "the candidate's refusal is predicted",
+    )
+
     operator.repeats("remove pg1 --yes")
     assert not operator.leaves_all_alone("remove pg11 --yes", 1)
     assert operator.leaves_all_alone("setup --undo --print")
