@@ -110,7 +110,7 @@ ci: .venv/ready ## run everything that CI runs (root)
 	$(MAKE) bench-once
 
 ##@ Start gates, restarts and the dead-man switch
-.PHONY: unattended safeguards harm long-run harsh-storms ways-out bench-storms-mix
+.PHONY: unattended safeguards harm long-run year harsh-storms ways-out bench-storms-mix
 
 unattended: .venv/ready ## all unattended scenarios and their variants, on hosts that really boot (root)
 	$(BIN)/pytest --numprocesses $(or $(LABS),3) -m lab tests/lab/unattended
@@ -130,6 +130,9 @@ ways-out: .venv/ready ## end the primary in every situation, and follow only the
 long-run: .venv/ready ## FAULTS=200 of those scenarios in random order on one cluster; resumes where it stopped (root; SEED, MINUTES)
 	$(BIN)/python -m tests.lab.unattended.long_run --faults $(or $(FAULTS),200) --seed $(or $(SEED),1) \
 	  $(if $(MINUTES),--minutes $(MINUTES)) --directory $(or $(DIRECTORY),.cache/long-run)
+
+year: .venv/ready ## a simulated year on one loaded cluster, with growth, replaced secrets, upgrades and a fault each month (root)
+	$(BIN)/pytest -s -m campaign tests/lab/unattended/test_year.py
 
 harsh-storms: .venv/ready ## storms with starved hosts, frozen disks, image restores and removed safeguards; resumable (root; SEEDS=60, FIRST, LABS=3)
 	$(BIN)/python -m bench.storms --harsh --seeds $(or $(SEEDS),60) --first $(or $(FIRST),1) --labs $(or $(LABS),3) \
