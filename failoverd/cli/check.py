@@ -9,6 +9,7 @@ import json
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import click
 
@@ -71,6 +72,8 @@ def check(
 def _check_clusters(
     obj: Context, *, direct: bool, everything: bool, as_json: bool, results_only: bool
 ) -> None:
+    from failoverd.cli.unfinished_rotation import rotation_warnings
+
     configuration = obj.configuration()
     echo = click.echo if not as_json else lambda _: None
     if not results_only:
@@ -108,6 +111,7 @@ def _check_clusters(
     with ThreadPoolExecutor(AT_ONCE) as pool:
         for name, results in zip(names, pool.map(check_cluster, names), strict=True):
             lines, documents[name], verdicts[name] = results
+            documents[name]["checks"] += rotation_warnings(Path(obj.config), configuration, name)
             for line in lines:
                 echo(line)
     if as_json:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import gc
+import socket
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -19,7 +20,7 @@ from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
 from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, EXIT_USAGE, Context, fail
 from failoverd.cli.following import yes_option
 from failoverd.cli.rebuild import copy_options, follow_rebuild, start_rebuild
-from failoverd.observability.documents import Status
+from failoverd.observability.documents import Readiness, Status
 
 if TYPE_CHECKING:
     from failoverd.setup.session import Session
@@ -88,6 +89,22 @@ class Link:
                 f"Fix that. {AGAIN}"
             )
 
+    def check(self) -> Readiness | None:
+        """Have the daemon run its readiness checks now. Return None if it could not."""
+        with contextlib.suppress(Unreachable, TimedOut):
+            path = f"/api/v1/clusters/{self.obj.cluster}/check"
+            http_status, document = ask(self.obj.daemon, "POST", path, timeout_s=CHECK_S)
+            return cast("Readiness", document) if http_status == 200 else None
+        return None
+
+    def process_id(self) -> int:
+        from failoverd.api.server import peer_of
+
+        assert isinstance(self.obj.daemon, str)
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.connect(self.obj.daemon)
+            return peer_of(connection)[0]
+
     def wait(self, obstacle: Callable[[Status], str]) -> Status:
         """Poll the cluster's status until there is no more reason to wait, and return that status.
 
@@ -129,11 +146,7 @@ class Link:
 
     def print_verdict(self) -> None:
         """Print the readiness checks and the verdict. Neither affects the exit status."""
-        name, readiness = self.obj.cluster, None
-        with contextlib.suppress(Unreachable, TimedOut):
-            path = f"/api/v1/clusters/{name}/check"
-            http_status, document = ask(self.obj.daemon, "POST", path, timeout_s=CHECK_S)
-            readiness = document if http_status == 200 else None
+        name, readiness = self.obj.cluster, self.check()
         if readiness is None or (status := self.settle()) is None:
             click.echo(f"\n{name}: No daemon has checked the result. Run: failoverd check")
             return

@@ -565,6 +565,7 @@ class Clusters:
     async def check(self, cluster: str) -> Readiness:
         """Run the readiness checks now and return their results. Changes nothing."""
         monitor = self.readiness[cluster]
+        await self.supervisors[cluster].replication_password.update()
         await asyncio.gather(monitor.look_now(), self.supervisors[cluster].end_to_end.look_now())
         monitor.judge()
         return _readiness(monitor)

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from failoverd import clock
 from failoverd.clock import monotonic
 from failoverd.config import redirect_section as section
+from failoverd.config.accepted_secrets import replication_login, sql_login
 from failoverd.config.models import Cluster, Limits
 from failoverd.config.models import Node as NodeSettings
 from failoverd.config.policy import ladder_of, merge_sections, node_settings, password
@@ -44,9 +45,8 @@ def nodes_of(
     addresses = NodeAddresses(
         [(node.host, node.replication_host or node.host) for node in cluster.nodes.values()]
     )
-    application_name = f"{_APPLICATION_NAMES[cluster.failover.mode]}/{name}"
     return {
-        NodeName(node): _node(NodeName(node), cluster, application_name, addresses, pool)
+        NodeName(node): _node(NodeName(node), cluster, name, addresses, pool)
         for node in cluster.nodes
     }
 
@@ -79,7 +79,7 @@ survey/probes.py looks for this prefix to detect other active daemons on the sam
 def _node(
     name: NodeName,
     cluster: Cluster,
-    application_name: str,
+    cluster_name: str,
     addresses: NodeAddresses,
     pool: SshConnectionPool | None,
 ) -> Node:
@@ -93,9 +93,10 @@ def _node(
         password=lambda: password(sql),
         sslmode=sql.sslmode,
         sslrootcert=sql.sslrootcert,
-        application_name=application_name,
+        application_name=f"{_APPLICATION_NAMES[cluster.failover.mode]}/{cluster_name}",
         sslcert=sql.sslcert,
         sslkey=sql.sslkey,
+        login=sql_login(settings.host, postgres.port, sql),
     )
     return Node(
         name=name,
@@ -109,6 +110,7 @@ def _node(
         replication_host=settings.replication_host or "",
         addresses=addresses,
         copy=cluster.rebuild,
+        replication_login=replication_login(cluster_name, cluster.replication),
     )
 
 

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from failoverd.config.accepted_secrets import ACCEPTED
 from failoverd.config.files import SecretMissing
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.keeper import KeeperOrder
@@ -60,7 +61,7 @@ def order_for_process(
 def _monitoring_login(node: Node, order: KeeperOrder) -> Source | None:
     address = node.address
     try:
-        password = address.password()
+        password = ACCEPTED.get(address.login) or address.password()
     except SecretMissing:
         return None
     return Source(

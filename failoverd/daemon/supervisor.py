@@ -78,6 +78,7 @@ from failoverd.daemon.leadership import (
 from failoverd.daemon.poll_schedule import SharedResources
 from failoverd.daemon.polling import Polling, TargetLooks
 from failoverd.daemon.read_routing import Readers, ReadRouting
+from failoverd.daemon.replication_password import ReplicationPassword
 from failoverd.effects.context import (
     Attempt,
     EffectContext,
@@ -192,6 +193,7 @@ class Supervisor:
         self.findings: Callable[[], Findings] = Findings
         """A callback that returns the results of the latest readiness probes."""
         self._login_stamp, self._login_stamp_due = "", 0.0
+        self.replication_password = ReplicationPassword(self, self._pass_on_password)
         self._stop_requested_at: Instant | None = None
         self._is_restart = False
         self._stopped = False
@@ -289,6 +291,7 @@ class Supervisor:
                 background += self.end_to_end.begin(group, self._application)
                 background.append(group.create_task(self.handover.run()))
                 background.append(group.create_task(self._renewals.run()))
+                background.append(group.create_task(self.replication_password.run()))
                 background.append(group.create_task(self.leadership.run(self._queue.put_nowait)))
                 await self._consume(group)
                 # A stop that arrives later in a reload needs another run, in order to let go.
@@ -491,6 +494,10 @@ class Supervisor:
             self._target_probes.expect_redirect(is_expected=is_fencing_lost_host(self.machine))
             self._effects.begin_ahead(group, effects_ahead(self.machine, self.policy))
         return done
+
+    def _pass_on_password(self) -> None:
+        """Give the keeper and the watcher a new replication password without the usual delay."""
+        self._keeper_order_due = self._login_stamp_due = 0.0
 
     def _order_keeper(self) -> None:
         """Pass a changed order to the keeper, and now and then a password that may be new."""

@@ -11,7 +11,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
+from failoverd.config.accepted_secrets import ACCEPTED
 from failoverd.config.models import AnyRung, Rebuild, Replication, Stop
+from failoverd.config.policy import password
 from failoverd.config.redirect_section import AnyTarget
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import (
@@ -148,6 +150,12 @@ class Node:
     """True if the configuration omits the server's directories, so they are auto-detected."""
     copy: Rebuild = field(default_factory=Rebuild)
     """How a full copy of the cluster is made on this node."""
+    replication_login: str = ""
+    """The name under which the daemon remembers the accepted replication password, or ""."""
+
+    def replication_password(self, role: Replication) -> str | None:
+        """Return the role's password, as the primary last accepted it. Raises SecretMissing."""
+        return ACCEPTED.get(self.replication_login) or password(role)
 
     @property
     def upstream_host(self) -> str:

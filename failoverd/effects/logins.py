@@ -12,7 +12,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from failoverd.config.models import Replication
-from failoverd.config.policy import password
 from failoverd.core.facts.cluster import TRIAL_LOGIN_NAME, NodeName
 from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginPurpose, LoginTrial
 from failoverd.effects.conninfo import (
@@ -69,7 +68,7 @@ def role_logins(role: Replication, upstream: Node) -> tuple[TrialLogin, TrialLog
     """
     options = replication_options(role, upstream.upstream_host, upstream.address.port)
     options["dbname"] = role.database
-    if (secret := password(role)) is not None:
+    if (secret := upstream.replication_password(role)) is not None:
         options["password"] = secret
     # A rejoin gives pg_rewind a password file of its own, so ~/.pgpass does not apply.
     rewind = {**options, "passfile": "/nonexistent"}

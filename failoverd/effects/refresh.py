@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from failoverd.config.conninfo import NotUnderstood, parse_conninfo
 from failoverd.config.files import SecretMissing
-from failoverd.config.policy import password
 from failoverd.core.facts.derived import Derived
 from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginPurpose
 from failoverd.core.state.effects import Refresh
@@ -39,7 +38,7 @@ def _passfile_arguments(node: Node, secret: str) -> dict[str, str]:
 
 def _replication_password(node: Node) -> str:
     try:
-        return (node.replication and password(node.replication)) or ""
+        return (node.replication and node.replication_password(node.replication)) or ""
     except SecretMissing:
         return ""  # The check `rejoin_login` reports that.
 

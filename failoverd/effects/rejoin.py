@@ -12,7 +12,6 @@ import asyncio
 from dataclasses import replace
 
 from failoverd.config.files import SecretMissing
-from failoverd.config.policy import password
 from failoverd.core.facts.cluster import Instant, NodeName, Outcome
 from failoverd.core.readiness.comparison.missing_data import missing_text
 from failoverd.core.state.effects import Checkpoint, Rejoin
@@ -278,7 +277,7 @@ async def _start_on_host(
         sentence = f"{node.name} is waiting for {source.name} before it can be rebuilt: {why}"
         return Rejoining(False, attempt.evidence(sentence))
     try:
-        secret = password(node.replication)
+        secret = node.replication_password(node.replication)
     except SecretMissing as error:
         why = f"cannot read the replication password: {error}"
         raise attempt.not_done(why, "no_password" if request is None else REJOIN_FAILED) from None

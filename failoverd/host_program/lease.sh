@@ -2,7 +2,7 @@
 #
 # LEASE is a durable directory for each data directory. It contains:
 #   record     shell assignments: the confirmed primary's timeline, its peers and its server settings
-#   pgpass     the password for the peers
+#   pgpass     the password for the peers; pgpass.other holds the previous one, or setup's next one
 #   restarts   exists if the watcher may restart the primary after a crash
 #   armed      a link to armed.ID, which exists while the lease is armed. It holds one line:
 #              ID EPOCH GRANT HOLD MODE WITNESS...
@@ -109,6 +109,9 @@ write_record() {
 	[ "$GUARD" = none ] || not_done "$1" "$DATA contains standby.signal, so the server may not be running as a primary"
 	find_lease
 	rm -f "$LEASE/responder/standby"
+	{ IFS= read -r stored_line <"$LEASE/pgpass"; } 2>/dev/null || stored_line=
+	# A standby that lags still has the previous password.
+	case $stored_line in '' | "$FD_secret_passfile") ;; *) store pgpass.other "$stored_line" || : ;; esac
 	{ store pgpass "$FD_secret_passfile" && store record "$(record_text)"; } || not_done "$1" "$(unwritten "$LEASE")"
 	! watcher_runs || send_event load 0
 }

@@ -8,7 +8,26 @@ ASK_SECONDS=2.5 ASK_OPTIONS='' ASK_PREFIX='' ASK_PASSFILE=pgpass ASK_BY_NAME=no
 
 # on_peer NAME ARGUMENT...: run psql on a replication connection to that peer. It uses a WAL sender,
 # so it works even if all ordinary connections are taken.
-on_peer() { peer_psql "$ASK_PREFIX timeout -k 1 $ASK_SECONDS" "$@" </dev/null; }
+#
+# During a rotation, a peer may have the other password. libpq names the file of a refused one.
+on_peer() {
+	[ -s "$LEASE/pgpass.other" ] || { timed_peer_psql "$@"; return; }
+	peer_output=$(timed_peer_psql "$@" 2>&1) && { printf '%s\n' "$peer_output"; return; }
+	peer_failure=$?
+	case $peer_output in
+	*"\"$LEASE/pgpass\""*) with_other_password "$@" ;;
+	*) printf '%s\n' "$peer_output" && return "$peer_failure" ;;
+	esac
+}
+
+with_other_password() {
+	ASK_PASSFILE=pgpass.other peer_failure=0
+	timed_peer_psql "$@" || peer_failure=$?
+	ASK_PASSFILE=pgpass
+	return "$peer_failure"
+}
+
+timed_peer_psql() { peer_psql "$ASK_PREFIX timeout -k 1 $ASK_SECONDS" "$@" </dev/null; }
 
 # peer_psql PREFIX NAME ARGUMENT...: PREFIX is a wrapper command such as `timeout`.
 peer_psql() {

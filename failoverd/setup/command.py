@@ -46,7 +46,7 @@ from failoverd.setup.findings import (
     without_server,
 )
 from failoverd.setup.hosts import Logins, SetupError, Shell, in_parallel, logged_in, this_machine
-from failoverd.setup.installed import installed_on, live_daemons
+from failoverd.setup.installed import Installed, installed_on, live_daemons
 from failoverd.setup.major_upgrade import finish_upgrade, is_upgrading
 from failoverd.setup.missing_lines import CONFIG, HBA
 from failoverd.setup.other_tools import TOOLS, ImportedNode, hand_over, host_at, read_other
@@ -80,6 +80,14 @@ from failoverd.setup.replacement import (
     wait_until_disarmed,
 )
 from failoverd.setup.replication_tls import tls_notes
+from failoverd.setup.rotation import (
+    OwnDaemon,
+    Rotation,
+    plan_rotation,
+    refuse_foreign_roles,
+    refuse_lockout,
+    without_keys,
+)
 from failoverd.setup.run_steps import look_at, read_password, read_secrets, what_is_left
 from failoverd.setup.session import DaemonLink, open_session
 from failoverd.setup.step_kinds import Kind
@@ -260,7 +268,7 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: AddHost, daemon:
             asks_for_keeper_later = _offers_keeper(wanted, draft) and wanted.asks and bool(to_add)
             first = replace(wanted, keeper=False) if asks_for_keeper_later else wanted
             before = read_file(record.local, str(wanted.file))
-            draft = _set_up_servers(first, draft, servers, record, confirm)
+            draft = _set_up_servers(first, draft, servers, record, confirm, daemon)
             has_responders = all(member.host.health_address for member in servers)
             checks = draft.checks if has_balancer_option or not has_responders else {}
             if not wanted.to_print:
@@ -365,6 +373,7 @@ def _set_up_servers(
     servers: Sequence[Member],
     record: Record,
     confirm: Callable[[str], None],
+    link: DaemonLink,
 ) -> Draft:
     """Show the changes that these servers need, and make them once the operator has agreed.
 
@@ -373,9 +382,11 @@ def _set_up_servers(
     local, templates = record.local, wanted.templates
     cluster = with_found(draft.cluster, servers)
     secrets = _secrets(cluster, local, servers)
-    replacement = _replacement(wanted, cluster, local, servers, secrets)
+    rotation, replacement = _new_credentials(wanted, draft, servers, record, link, secrets)
     servers = with_recorded_safeguards(replacement.without_passwords(servers), record)
-    if servers[0].host.health_address and (replacement.roles or wanted.health_file.exists()):
+    if servers[0].host.health_address and (
+        health_responder.ACCOUNT in replacement.roles or wanted.health_file.exists()
+    ):
         wanted = replace(wanted, applications="balancer")
     gates = start_gates(cluster, servers) if _should_gate(wanted, draft, servers) else []
     extras = [*(gate.step() for gate in gates), *_health_steps(wanted, draft, local, gates)]
@@ -388,16 +399,17 @@ def _set_up_servers(
         needed = templates.around(replacement.added_to(needed, secrets.public_key), servers)
         if len(servers) < len(cluster.nodes):
             needed = [with_recorded_rules(step, record.rules_on(step.node)) for step in needed]
-        return _sorted_out(wanted, needed, shells)
+        return _sorted_out(wanted, rotation.added_to(needed), shells)
 
     done, pending, by_hand = steps_for(draft)
+    earlier, notice = rotation.without_own(pending), [*rotation.notice, *replacement.notice]
     final = _final_steps(
-        draft, local, pending, recovers=bool(wanted.auto_recovery), starts=not by_hand
+        draft, local, earlier, recovers=bool(wanted.auto_recovery), starts=not by_hand
     )
     plan = ConfirmedPlan(confirm, record, verbose=wanted.verbose, templates=templates)
     if pending or final:
         plan.propose(
-            [*pending, *final], shells, after=list(replacement.notice),
+            [*pending, *final], shells, after=notice,
             effect=[*_effect(draft, servers, pending), *_gate_cost(pending)],
             obsolete=templates.obsolete_rules(cluster, servers, replacement.addresses),
         )  # fmt: skip
@@ -409,11 +421,13 @@ def _set_up_servers(
         draft = draft.with_keeper(offer)
     if (draft := _with_kept_slots(wanted, draft, servers[0])).keeps_slots or offer:
         done, pending, by_hand = steps_for(draft)
-    pending += _final_steps(draft, local, pending, recovers=recovers, starts=not by_hand)
+    pending += _final_steps(
+        draft, local, rotation.without_own(pending), recovers=recovers, starts=not by_hand
+    )
     record.add_missing([(step, shells[step.node].called) for step in done])
     if pending:
         plan.propose(pending, shells, effect=list(_effect(draft, servers, pending)))
-        _carry_out(wanted, plan, pending, shells)
+        _carry_out(wanted, plan, pending, shells, rotation)
     elif not by_hand:
         wanted.say("Everything is already set up.")
     if by_hand:
@@ -440,9 +454,13 @@ def _gate_cost(pending: Sequence[Step]) -> list[str]:
 
 
 def _carry_out(
-    wanted: Wanted, plan: ConfirmedPlan, pending: Sequence[Step], shells: Mapping[str, Shell]
+    wanted: Wanted,
+    plan: ConfirmedPlan,
+    pending: Sequence[Step],
+    shells: Mapping[str, Shell],
+    rotation: Rotation,
 ) -> None:
-    for step in plan.carry_out(pending, shells):
+    for step in rotation.paced(pending, plan.carry_out(pending, shells)):
         if wanted.verbose:
             wanted.say(step.report)
     wanted.say(f"Changed {hosts_of(pending)}.")
@@ -470,7 +488,8 @@ def _sorted_out(
     by_hand = [
         step
         for step in pending
-        if step.node and (wanted.to_print or (step.needs_root and shells[step.node].user != "root"))
+        if step.node or step.kind is Kind.REREAD_SECRETS
+        if wanted.to_print or (step.needs_root and shells[step.node].user != "root")
         if not wanted.templates.owns(step)
     ]
     done = [step for step in plan if step.node and step not in pending]
@@ -483,7 +502,7 @@ def _to_paste(by_hand: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[
         login = shells[step.node].user
         user = "root" if step.needs_root or login == "root" else f"root or {login}"
         title = step.title.replace("\n", "\n#   ")
-        yield f"\n# On {step.node}, as {user}: {title}\n{step.to_paste}"
+        yield f"\n# On {step.node or 'this host'}, as {user}: {title}\n{step.to_paste}"
 
 
 def _existing_cluster(wanted: Wanted) -> tuple[Existing | None, Wanted]:
@@ -970,26 +989,67 @@ def _secrets(cluster: Cluster, local: Shell, servers: Sequence[Member]) -> Secre
     return read_secrets(local, cluster.ssh.key, *files, ecdsa=ecdsa)
 
 
+def _new_credentials(
+    wanted: Wanted,
+    draft: Draft,
+    servers: Sequence[Member],
+    record: Record,
+    link: DaemonLink,
+    secrets: Secrets,
+) -> tuple[Rotation, Replacement]:
+    """Return which secrets of this host, and of lost monitors, are replaced. Raises SetupError."""
+    state_dir, cluster = load_text(draft.text).daemon.state_dir, with_found(draft.cluster, servers)
+    is_running = draft.exists and link.status() is not None
+    daemon = OwnDaemon(link, record.local, state_dir, draft.name, cluster, is_running)
+    hosts = in_parallel(installed_on, servers)
+    roles = _roles_to_change(wanted, daemon, hosts, secrets)
+    rotation = plan_rotation(daemon, hosts, record, secrets, roles)
+    hosts = without_keys(hosts, rotation.revocations)
+    return rotation, _replacement(wanted, daemon, hosts, secrets, roles)
+
+
+def _is_made_by_setup(hosts: Sequence[Installed]) -> bool:
+    return any(host.rule_blocks or host.member.host.has_templated_rules for host in hosts)
+
+
+def _roles_to_change(
+    wanted: Wanted, daemon: OwnDaemon, hosts: Sequence[Installed], secrets: Secrets
+) -> list[str]:
+    """Return the roles that get the passwords in this host's files. Raises SetupError."""
+    cluster, primary = daemon.cluster, hosts[0].member
+    passwords = {
+        cluster.sql.user: secrets.password, cluster.replication.user: secrets.replication_password,
+    }  # fmt: skip
+    passwords = {role: password for role, password in passwords.items() if password}
+    is_own = _is_made_by_setup(hosts)  # Otherwise the roles were made by hand.
+    roles = unknown_passwords(primary, passwords) if is_own else []
+    refuse_foreign_roles(daemon, primary, {r: p for r, p in passwords.items() if r not in roles})
+    has_responder = primary.host.health_address and wanted.start_gate is not False
+    is_needed = wanted.health_file.exists() or (roles and not daemon.is_running)
+    if is_own and (wanted.has_balancer or (has_responder and is_needed)):
+        password = read_password(daemon.local, wanted.health_file)
+        roles += unknown_passwords(primary, {health_responder.ACCOUNT: password})
+    return roles
+
+
 def _replacement(
-    wanted: Wanted, cluster: Cluster, local: Shell, servers: Sequence[Member], secrets: Secrets
+    wanted: Wanted,
+    daemon: OwnDaemon,
+    hosts: Sequence[Installed],
+    secrets: Secrets,
+    roles: Sequence[str],
 ) -> Replacement:
     """Return the credentials of lost monitors that this run revokes. Raises SetupError.
 
     A host that knows the passwords may be one of several daemons, whose script runs `setup --yes`
     while another is down. It therefore revokes only what the operator agrees to at the terminal.
     """
-    hosts = in_parallel(installed_on, servers)
-    if not any(host.rule_blocks or host.member.host.has_templated_rules for host in hosts):
-        return Replacement()  # Any roles were made by hand, so their passwords are not setup's.
-    passwords = {
-        cluster.sql.user: secrets.password, cluster.replication.user: secrets.replication_password,
-    }  # fmt: skip
-    roles = unknown_passwords(servers[0], {role: p for role, p in passwords.items() if p})
-    has_responder = servers[0].host.health_address and wanted.start_gate is not False
-    if wanted.has_balancer or (has_responder and (roles or wanted.health_file.exists())):
-        password = read_password(local, wanted.health_file)
-        roles += unknown_passwords(servers[0], {health_responder.ACCOUNT: password})
-    others = other_monitors(hosts, secrets.public_key)
+    if not _is_made_by_setup(hosts):
+        return Replacement()
+    servers, others = [host.member for host in hosts], other_monitors(hosts, secrets.public_key)
+    if roles and daemon.is_running:
+        refuse_lockout(daemon, servers, roles)
+        return Replacement(roles=roles)
     if roles:
         refuse_new_passwords(servers, roles, live_daemons(servers))
         wait_until_disarmed(hosts[0], wanted.say)

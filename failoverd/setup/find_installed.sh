@@ -43,6 +43,7 @@ done
 state_dir=${state_dir:-$home/.failoverd}
 [ ! -d "$state_dir" ] || say state_dir "$state_dir"
 [ ! -e "$state_dir/lease$data_dir/armed.$(cut -d ' ' -f 1 "$state_dir/lease$data_dir/armed" 2>/dev/null)" ] || say armed yes
+[ ! -s "$state_dir/lease$data_dir/pgpass" ] || say watcher_passfile "$state_dir/lease$data_dir/pgpass"
 for file in "$state_dir"/gate/*"$data_dir"/closed; do
 	[ ! -e "$file" ] || say gate_closed yes
 done

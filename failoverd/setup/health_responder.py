@@ -215,17 +215,25 @@ def responder_step(gate: StartGate, address: str) -> Step:
     )  # fmt: skip
 
 
+def _passfile_line(password: str) -> str:
+    return f"*:*:postgres:{ACCOUNT}:" + password.replace("\\", "\\\\").replace(":", "\\:")
+
+
+def password_sum(password: str) -> str:
+    """Return the checksum of a responder's password file."""
+    return checksum(f"{_passfile_line(password)}\n")
+
+
 def _with_password(step: Step, password: str, password_file: Path) -> Step:
     """Add the responder's password to a setup step, as a line for the host's password file.
 
     The commands printed for pasting do not show the password. They read it from a copy of
     `password_file`.
     """
-    prefix = f"*:*:postgres:{ACCOUNT}:"
-    line = prefix + password.replace("\\", "\\\\").replace(":", "\\:")
+    prefix, line = _passfile_line(""), _passfile_line(password)
     to_paste = (
         f"# First, copy {password_file} from failoverd's host to the current directory.\n(\n"
         f"secret='{prefix}'$(sed 's/[\\\\:]/\\\\&/g; q' {password_file.name}) || exit\n{step.act})"
     )
-    arguments = {**step.arguments, "secret": line, "password_sum": checksum(f"{line}\n")}
+    arguments = {**step.arguments, "secret": line, "password_sum": password_sum(password)}
     return replace(step, arguments=arguments, instead=to_paste)

@@ -100,6 +100,11 @@ class Record:
             recorded = self.rules_on(step.node).get(step.arguments["from"], {})
             if recorded.get("rules") != step.arguments["rules"]:
                 return False
+        if step.kind is Kind.HEALTH_RESPONDER:  # `check` compares its password with the file's.
+            entries = (entry for entry in self.of_node(step.node) if entry.kind == step.kind)
+            password_sum = step.arguments.get("password_sum")
+            if any(entry.arguments.get("password_sum") != password_sum for entry in entries):
+                return False
         return self.has(step)
 
     def has(self, step: Step) -> bool:

@@ -1,6 +1,6 @@
 """Lets `failoverd setup` take over from a lost monitor, the host of an earlier failoverd.
 
-The same steps apply an SSH key or a password that an operator has replaced on this host.
+The same steps apply a password that an operator has replaced while the daemon here is stopped.
 
 All daemons of a cluster share the roles' passwords, and each has its own SSH key and pg_hba.conf
 rule. Passwords are therefore replaced only if this host lacks them and no daemon is at work.
@@ -132,9 +132,9 @@ def refuse_new_passwords(
     if live and own_addresses(members).issuperset(live):
         raise SetupError(
             f"this host's password for {listed(roles)} is not the one that the servers have, and a"
-            " failoverd at this host's address is monitoring the cluster. Nothing was changed.\n"
-            "To change that password, stop the daemon first: systemctl stop failoverd &&"
-            " failoverd setup"
+            " failoverd that does not answer this command is monitoring the cluster from this"
+            " host's address. Nothing was changed.\nTo change that password, stop it first:"
+            " systemctl stop failoverd && failoverd setup"
         )
     if live:
         raise SetupError(

@@ -40,6 +40,12 @@ class DaemonLink(Protocol):
 
     def reload(self) -> None: ...
 
+    def check(self) -> object:
+        """Have the daemon run its readiness checks now."""
+
+    def process_id(self) -> int:
+        """Return the process ID of the running daemon."""
+
     def wait(self, obstacle: Callable[[Status], str]) -> Status:
         """Poll the cluster's status until there is no more reason to wait, and return that status.
 

@@ -20,6 +20,7 @@ class Kind(enum.StrEnum):
     NEW_STANDBY = "new_standby"
     OLD_VERSION = "old_version"
     RELOAD = "reload"
+    REREAD_SECRETS = "reread_secrets"
     RETIRE = "retire"
     ROLE = "role"
     SERVICE = "service"
@@ -51,7 +52,7 @@ class Kind(enum.StrEnum):
 
 _IDENTIFYING_ARGUMENTS: Mapping[str, tuple[str, ...]] = {
     Kind.ACCESS_RULES: ("hba_file", "from"),
-    Kind.AUTHORIZED_KEY: ("owner", "from"),
+    Kind.AUTHORIZED_KEY: ("owner", "from", "key"),
     Kind.EDIT: ("path", "old_sum", "sum"),
     Kind.FILE: ("path",),
     Kind.HEALTH_RESPONDER: ("path",),

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from failoverd.config.conninfo import parse_conninfo
 from failoverd.config.grants import OF_PG_REWIND, grants, quoted, replication_grants
 from failoverd.core.readiness.server_checks import MANAGED, PRIVILEGES, grant_statements
 from failoverd.effects.conninfo import PASSFILE, passfile_line, write_conninfo
@@ -370,7 +371,10 @@ def primary_conninfo(member: Member, title: str, options: Mapping[str, str]) -> 
         public["passfile"], line = PASSFILE, passfile_line(password)
         more |= {"passfile": path, "secret": line, "password_sum": checksum(f"{line}\n")}
         title += f"\nthe password goes to {path}, which keeps it out of the server's log"
-    current, new = "current_setting('primary_conninfo')", sql_literal(write_conninfo(public))
+    # Any change of the text, even of its quoting, would end the replication connection.
+    text = member.server.sql["conninfo"]
+    text = text if parse_conninfo(text) == public else write_conninfo(public)
+    current, new = "current_setting('primary_conninfo')", sql_literal(text)
     step = sql_step(
         member, title, f"select {current} = {new}",
         f"select format('alter system set primary_conninfo = %L', {new})"

@@ -8,7 +8,6 @@ import ssl
 
 from failoverd import clock
 from failoverd.config.files import SecretMissing
-from failoverd.config.policy import password
 from failoverd.core.facts.cluster import TRIAL_LOGIN_NAME, SystemIdentifier, Timeline
 from failoverd.core.facts.keeper import KeeperOrder
 from failoverd.effects.context import Node
@@ -47,7 +46,7 @@ def keeper_source(node: Node, order: KeeperOrder) -> Source:
     role, address = node.replication, node.address
     assert role is not None
     try:
-        secret = password(role)
+        secret = node.replication_password(role)
     except SecretMissing:
         secret = None  # The keeper reports the failed login, and `check` names the file.
     return Source(

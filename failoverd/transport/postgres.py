@@ -24,7 +24,9 @@ import asyncpg
 import asyncpg.protocol.protocol
 from cryptography import x509
 
+from failoverd.config.accepted_secrets import ACCEPTED
 from failoverd.config.certificates import RenewedContext, verifying_context
+from failoverd.config.files import SecretMissing
 from failoverd.core.facts.cluster import CANNOT_FORK, SPOKE, Instant, Look, Outcome, WallTime
 from failoverd.transport.addresses import require_address
 from failoverd.transport.error_outcomes import Failure, sql_outcome
@@ -201,6 +203,8 @@ class SqlAddress:
     application_name: str = "failoverd"
     sslcert: Path | None = None
     sslkey: Path | None = None
+    login: str = ""
+    """The name under which the daemon remembers an accepted password, or "" if it does not."""
 
     def tls(self) -> Any:
         """Return the value for asyncpg's `ssl` argument: an sslmode name or a TLS context.
@@ -376,6 +380,9 @@ _MAYBE_TLS_MISMATCH = {(Outcome.MISCONFIGURED, code) for code in ("", "28000")}
 They are caused by missing TLS, an untrusted certificate or a pg_hba.conf rule.
 """
 
+INVALID_AUTHORIZATION = "28"
+"""The SQLSTATE class of a wrong password. A retry without TLS may hide the exact code."""
+
 _NOT_PREPARED_HERE = (
     asyncpg.InvalidSQLStatementNameError,
     asyncpg.DuplicatePreparedStatementError,
@@ -404,7 +411,38 @@ async def connect(
     renewed.
 
     Without `logs_in`, a password prompt counts as success, and no session is returned then.
+
+    If the password's file was replaced, the password that the server last accepted is tried too.
     """
+    configured = None
+    if address.login:
+        with contextlib.suppress(SecretMissing):
+            configured = address.password()
+    began, refusal = monotonic(), None
+    for password in ACCEPTED.candidates(address.login, configured):
+        attempt = replace(address, password=functools.partial(str, password))
+        remaining_s = timeout_s - (monotonic() - began)
+        look, session = await _connect(attempt, monotonic, remaining_s, like, logs_in=logs_in)
+        if session is not None:
+            ACCEPTED.note_accepted(address.login, password)
+        if not look.code.startswith(INVALID_AUTHORIZATION):
+            # A refusal shows that the server is alive, even if the next attempt ran out of time.
+            return (refusal if refusal and look.outcome not in SPOKE else look), session
+        ACCEPTED.note_refused(address.login, password)
+        refusal = look
+    if refusal is not None:
+        return refusal, None
+    return await _connect(address, monotonic, timeout_s, like, logs_in=logs_in)
+
+
+async def _connect(
+    address: SqlAddress,
+    monotonic: Monotonic,
+    timeout_s: float,
+    like: SqlSession | None = None,
+    *,
+    logs_in: bool = True,
+) -> tuple[Look, SqlSession | None]:
     if address.sslcert is not None:
         like = None
     began, may_be_plain = monotonic(), like is not None and address.sslmode == "prefer"
@@ -428,7 +466,7 @@ async def connect(
             return await _blame_client_certificate(address, look, monotonic, remaining_s), None
         if like is None or (look.outcome, look.code) not in _MAYBE_TLS_MISMATCH:
             return look, None
-        again, session = await connect(address, monotonic, timeout_s - (look.ended_at - began))
+        again, session = await _connect(address, monotonic, timeout_s - (look.ended_at - began))
         # The first rejection shows that the server is alive, even if the retry ran out of time.
         return (again if again.outcome in SPOKE else look), session
     finally:
@@ -446,7 +484,7 @@ async def _blame_client_certificate(
     """
     mode = "require" if address.sslmode == "prefer" else address.sslmode
     without = replace(address, sslmode=mode, sslcert=None, sslkey=None)
-    again, session = await connect(without, monotonic, timeout_s)
+    again, session = await _connect(without, monotonic, timeout_s)
     if session is not None:
         await session.close()
     if again.outcome in (Outcome.OK, Outcome.MISCONFIGURED):

@@ -19,13 +19,14 @@ import math
 import shlex
 import socket
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import asyncssh
 
+from failoverd.config.accepted_secrets import ACCEPTED, read_text, ssh_login
 from failoverd.config.section import Ssh
 from failoverd.core.facts.cluster import Instant, NodeName
 from failoverd.core.readiness.survey import Login
@@ -174,6 +175,8 @@ class _Line:
 
     connection: asyncssh.SSHClientConnection
     opened_at: Instant
+    key: str = field(default="", repr=False)
+    """The private key with which it logged in."""
     calls: int = 0
     dropped: bool = False
     served: bool = False
@@ -363,8 +366,10 @@ class SshHost(Host):
         self._drop_old_connections(Instant(math.inf))
 
     def _drop_old_connections(self, now: Instant) -> None:
+        """Drop the connections that are old, or were opened with a key that has been replaced."""
+        key = read_text(self._address.ssh.key)
         for line in self._open:
-            if now - line.opened_at > RENEWED_AFTER_S:
+            if now - line.opened_at > RENEWED_AFTER_S or key not in ("", line.key):
                 line.dropped = True
                 if not line.calls:
                     line.connection.abort()
@@ -450,12 +455,14 @@ class SshHost(Host):
         await require_address(host, ssh.connect_timeout)
         async with asyncio.timeout_at(deadline):
             known_hosts = await asyncio.to_thread(_known_hosts, ssh.host_keys)
+            client = _Client(ssh.key, ssh_login(host, ssh))
             try:
                 connection = await asyncssh.connect(
                     host,
                     ssh.port,
                     username=ssh.user,
-                    client_keys=[str(ssh.key)],
+                    client_keys=[client.first_key()],
+                    client_factory=lambda: client,
                     # Always pass known hosts: with None, asyncssh would not verify the host key.
                     known_hosts=known_hosts,
                     utf8_decode_errors="replace",  # a banner may be in any encoding
@@ -480,7 +487,8 @@ class SshHost(Host):
             # TCP sends no keepalives while data is unacknowledged, so limit that time as well.
             silent_ms = (KEEPALIVES + 1) * KEEPALIVE_S * 1000
             tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, silent_ms)
-        return _Line(connection, self._monotonic())
+        ACCEPTED.note_accepted(ssh_login(host, ssh), client.offered)
+        return _Line(connection, self._monotonic(), client.offered)
 
     async def close(self) -> None:
         """Close all shells and connections, within about two seconds."""
@@ -499,6 +507,39 @@ class SshHost(Host):
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_GRACE_S):
                 await asyncio.gather(*(line.connection.wait_closed() for line in lines))
+
+
+class _Client(asyncssh.SSHClient):
+    """Offers the configured key, and then the one that the host last accepted, if that differs."""
+
+    def __init__(self, file: Path, login: str) -> None:
+        self._file, self._login = file, login
+        self.offered = read_text(file)
+        """The text of the last key that was offered."""
+
+    def first_key(self) -> str | asyncssh.SSHKey:
+        """Return the configured key's path, or the earlier key if that file is unusable."""
+        if ACCEPTED.get(self._login) not in (None, self.offered) and not _imported(self.offered):
+            return self._earlier_key() or str(self._file)
+        return str(self._file)  # asyncssh finds a certificate beside it.
+
+    def public_key_auth_requested(self) -> asyncssh.SSHKey | None:
+        ACCEPTED.note_refused(self._login, self.offered)
+        return self._earlier_key()
+
+    def _earlier_key(self) -> asyncssh.SSHKey | None:
+        earlier = ACCEPTED.get(self._login)
+        if earlier is None or earlier == self.offered:
+            return None
+        self.offered = earlier
+        return _imported(earlier)
+
+
+def _imported(private_key: str) -> asyncssh.SSHKey | None:
+    try:
+        return asyncssh.import_private_key(private_key)
+    except ValueError:
+        return None
 
 
 def _modification_times(ssh: Ssh) -> tuple[int, ...]:

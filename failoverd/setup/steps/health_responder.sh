@@ -103,6 +103,11 @@ listen() {
 
 # A failed step is not recorded for --undo, so a first installation that fails removes itself.
 act() {
+	if [ -e "$passfile" ] && id "$account" >/dev/null 2>&1; then
+		# A new password needs no restart, during which a load balancer's check could fail.
+		printf '%s\n' "$secret" | install_file "$passfile" 400 "$account"
+		! is_done || return 0
+	fi
 	[ -e "$path" ] || trap take_back EXIT
 	id "$account" >/dev/null 2>&1 ||
 		useradd --system --no-create-home --home-dir / --shell /sbin/nologin --comment "$account_comment" "$account"

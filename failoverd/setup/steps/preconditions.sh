@@ -103,6 +103,8 @@ can_lines() {
 	can_replace "$path"
 }
 
+can_reread_secrets() { needs nsenter awk; }
+
 can_service() {
 	needs_root
 	case $(systemctl is-enabled failoverd 2>/dev/null) in

@@ -9,7 +9,12 @@ import pytest
 
 from tests.lab.harness.cluster import FIRST_FAILOVER
 from tests.lab.harness.planned import planned, wait_until_all_stream
-from tests.lab.harness.server import APPLICATION_PASSWORD, MONITOR_PASSWORD, REPLICATION_PASSWORD
+from tests.lab.harness.server import (
+    APPLICATION_PASSWORD,
+    MONITOR_PASSWORD,
+    MONITOR_ROLE,
+    REPLICATION_PASSWORD,
+)
 
 pytestmark = pytest.mark.lab
 
@@ -62,11 +67,11 @@ def arguments(lab):
 
 
 def files_for_people(lab):
-    """Return all files in the state directory except the journal, which only its owner can read."""
+    """Return all files in the state directory except the daemon's own, which only it can read."""
     return {
         str(file.relative_to(lab.monitor.state)): file.read_text(errors="replace")
         for file in lab.monitor.state.rglob("*")
-        if file.is_file() and not file.name.startswith("journal.sqlite3")
+        if file.is_file() and not file.name.startswith(("journal.sqlite3", "accepted-secrets.json"))
     }
 
 
@@ -100,7 +105,7 @@ def test_no_secret_is_in_any_output(lab):
         outputs[path] = lab.monitor.fetch(path)[1]
     w.wait((lab.monitor.state / "told").exists, 15, "the notify command has run")
     # A wrong password makes the server return an authentication error.
-    lab.monitor.private_file("password", "wrong\n")
+    w.pg2.sql(f"alter role {MONITOR_ROLE} password 'other'")
     lab.monitor.failoverd("reload")
     w.wait(lambda: w.status().get("diagnosis") == "misconfigured", 30, "it is misconfigured")
     outputs["status at last"] = lab.monitor.failoverd("status", "--json").stdout
@@ -110,6 +115,7 @@ def test_no_secret_is_in_any_output(lab):
     kinds = [json.loads(line)["kind"] for line in outputs["told"].splitlines() if line]
     assert kinds[:2] == ["begun", "succeeded"]
     assert len(outputs["/"]) > 1000
+    assert (lab.monitor.state / "accepted-secrets.json").stat().st_mode & 0o077 == 0
     assert f"main-{NUMBER}.md" in "".join(outputs)
     assert found_in(wanted, outputs) == []
     assert found_in(wanted, {"a leak": f"password={MONITOR_PASSWORD}"}) != []

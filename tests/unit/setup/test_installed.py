@@ -23,6 +23,7 @@ from failoverd.setup.replacement import (
     unknown_passwords,
     wait_until_disarmed,
 )
+from failoverd.setup.rotation import OwnDaemon
 from failoverd.setup.undo_survey import Survey
 from failoverd.text import hba_rule
 from tests.support.inspected_hosts import KEY, SECRETS, host, lines, pair, query_result, steps_for
@@ -278,12 +279,13 @@ def test_silent_monitor_is_revoked_only_if_the_operator_says_it_is_gone(
     tmp_path, monkeypatch, capsys, typed, yes, live, revoked
 ):
     facts, servers = monitor_at("192.0.2.9", OLD_KEY), pair()
-    monkeypatch.setattr(command, "installed_on", lambda member: Installed(member, facts))
     monkeypatch.setattr(command, "live_daemons", lambda _: live)
     monkeypatch.setattr("sys.stdin", Terminal(typed))
     wanted = command.Wanted((), tmp_path / "config.yaml", yes=yes)
     cluster = cluster_of(configuration_text(servers, "/etc/failoverd", "main", observe=False))
-    replacement = command._replacement(wanted, cluster, Shell(""), servers, SECRETS)
+    daemon = OwnDaemon(None, Shell(""), tmp_path, "main", cluster, is_running=False)
+    hosts = [Installed(member, facts) for member in servers]
+    replacement = command._replacement(wanted, daemon, hosts, SECRETS, [])
     assert (replacement.addresses, replacement.roles) == (revoked, ())
     assert ("192.0.2.9 has access" in capsys.readouterr().out) == (not live)
     assert len(replacement.added_to([], KEY)) == 4 * len(revoked)
