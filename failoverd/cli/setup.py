@@ -21,6 +21,7 @@ from failoverd.text import shell_word
 if TYPE_CHECKING:
     from failoverd.setup.hosts import Shell
 
+_OPTIONS_OF_UNDO = ("undo", "hosts", "yes", "to_print", "verbose", "json")
 END_S = 60
 """How long to wait for the daemon to exit. It first finishes any failover in progress."""
 _CONFIG_OF_SERVICE = Path("/etc/failoverd/config.yaml")
@@ -135,7 +136,7 @@ def _refuse_options_that_undo_ignores() -> None:
     for option in context.command.params:
         source = context.get_parameter_source(option.name or "")
         is_given = source is click.core.ParameterSource.COMMANDLINE
-        if is_given and option.name not in ("undo", "hosts", "yes", "to_print", "verbose"):
+        if is_given and option.name not in _OPTIONS_OF_UNDO:
             name = "/".join([*option.opts, *option.secondary_opts])
             fail(f"--undo removes everything that setup made, so {name} does not apply", EXIT_USAGE)
 
