@@ -83,7 +83,7 @@ select exists (select from pg_stat_replication
 
 PHASE_TEXTS = {
     "begun": "inspecting its data directory",
-    "recovering": "running crash recovery",
+    "recovering": "replaying its own WAL",
     "rehearsing": "testing whether pg_rewind would succeed",
     "rewinding": "running pg_rewind",
     "deleting": "deleting its old data",
