@@ -13,7 +13,7 @@ from failoverd.config.policy import keeper_directory
 from failoverd.core.readiness.fixes import Fix, as_root, here
 from failoverd.core.readiness.maintained_setting import MaintainedSetting, SettingKind
 from failoverd.core.state.machine import Machine
-from failoverd.text import shell_word
+from failoverd.text import listed, shell_word
 
 _UNUSED = "only if no application uses it"
 
@@ -134,11 +134,12 @@ def _virtual_ip(
         as_root(node, f"ip addr flush dev {shell_word(interface)} to {address}/32", _UNUSED)
         for node, interface in interfaces.items()
     )
+    names = sorted(set(interfaces.values()))
     return MaintainedSetting(
         SettingKind.REDIRECT,
-        _file_name(f"virtual_ip.{address}" + (f".{site}" if site else "")),
-        f"the virtual IP {address}" + (f" of site {site}" if site else ""),
+        _file_name(".".join(filter(None, ["virtual_ip", address, site, *names]))),
+        f"the virtual IP {address} on {listed(names)}" + (f" in site {site}" if site else ""),
         target.called,
         tuple(undo),
-        assignments=tuple(f"{address} {node}" for node in nodes),
+        assignments=tuple((address, node, interface) for node, interface in interfaces.items()),
     )

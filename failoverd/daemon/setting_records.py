@@ -96,7 +96,7 @@ class SettingRecords:
         with self._lock:
             return {
                 name: [
-                    old
+                    old.without(wanted.get(name, ()))
                     for old in self._read(name)
                     if _is_among(old, current) and not _is_among(old, wanted.get(name, ()))
                 ]
@@ -151,7 +151,7 @@ class SettingRecords:
 
     def _removed(self, cluster: str) -> list[MaintainedSetting]:
         current = self._current.get(cluster, ())
-        return [old for old in self._read(cluster) if not _is_among(old, current)]
+        return [old.without(current) for old in self._read(cluster) if not _is_among(old, current)]
 
     def _read(self, cluster: str) -> list[MaintainedSetting]:
         recorded: list[MaintainedSetting] = []

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
 
 from failoverd.core.readiness.fixes import Fix
 
@@ -35,8 +35,8 @@ class MaintainedSetting:
     """The name of that redirect target."""
     undo: tuple[Fix, ...] = ()
     """The commands that remove the route."""
-    assignments: tuple[str, ...] = ()
-    """A virtual IP with each node that can hold it. Several sites may use the same address."""
+    assignments: tuple[tuple[str, str, str], ...] = ()
+    """A virtual IP's address, node and interface, for each command in `undo`."""
     directory: str = ""
     """The keeper's directory."""
     is_superseded: bool = False
@@ -49,7 +49,22 @@ class MaintainedSetting:
 
     def is_continued_by(self, other: MaintainedSetting) -> bool:
         """Return whether both are one setting, although its target may be renamed or moved."""
-        if self.key == other.key or set(self.assignments) & set(other.assignments):
+        if self.assignments:
+            # Several sites may use one address. failoverd never looks at an earlier interface.
+            interfaces = {(address, node): name for address, node, name in other.assignments}
+            kept = [
+                interfaces[a, n] == name for a, n, name in self.assignments if (a, n) in interfaces
+            ]
+            return bool(kept) and all(kept)
+        if self.key == other.key:
             return True
         # Of another daemon's redirect target, only the name is known.
         return self.route == other.route if self.route else "" != self.target == other.target
+
+    def without(self, others: Collection[MaintainedSetting]) -> MaintainedSetting:
+        """Return this setting without the commands that would undo what `others` maintain."""
+        if not self.assignments:
+            return self
+        kept = {assignment for other in others for assignment in other.assignments}
+        pairs = zip(self.undo, self.assignments, strict=False)
+        return replace(self, undo=tuple(fix for fix, assignment in pairs if assignment not in kept))

@@ -107,7 +107,7 @@ class AgingSite(FailoverdSite):
         self.sync()
 
     def replace_secrets(self) -> None:
-        """Replace the passwords, the SSH key and the token as docs/operation.md says."""
+        """Replace the passwords, the SSH key and the token while the daemon is stopped."""
         self.monitor.systemctl("stop", "failoverd")
         for name in (*PASSWORD_FILES, "token"):
             (self.monitor.etc / name).write_text(f"{secrets.token_hex(32)}\n")

@@ -141,7 +141,7 @@ def test_restored_file_ends_the_report(configured):
     complete = configured(health_checks=CHECKS, **redirect({"virtual_ip": ADDRESS}))
     SettingRecords(complete)
     records = SettingRecords(configured())
-    assert removed(records) == ["health_checks", "virtual_ip.192.0.2.100"]
+    assert removed(records) == ["health_checks", "virtual_ip.192.0.2.100.eth0"]
     records.update(complete)
     assert (removed(records), records.lingering_checks) == ([], {})
 
@@ -233,7 +233,7 @@ def in_sites(*target_sites, second="west"):
 @pytest.mark.parametrize(("kept", "dropped", "node"), [("east", "west", 2), ("west", "east", 1)])
 def test_each_site_has_its_own_record_of_a_shared_virtual_ip(configured, kept, dropped, node):
     text = refusal(configured(**in_sites("east", "west")), configured(**in_sites(kept)))
-    assert f"the virtual IP 192.0.2.100 of site {dropped} no longer" in text
+    assert f"the virtual IP 192.0.2.100 on eth0 in site {dropped} no longer" in text
     (undo,) = (line for line in text.splitlines() if "ip addr flush" in line)
     assert f"pg{node}" in undo
 
@@ -245,3 +245,24 @@ def test_virtual_ip_is_continued_if_its_sites_are_merged_or_renamed(configured, 
     assert refusal(before, after, records) is None
     records.update(after)
     assert removed(records) == []
+
+
+@pytest.mark.parametrize(
+    ("change", "nodes"),
+    [({"interface": "eth1"}, ["pg1", "pg2"]), ({"interfaces": {"pg2": "eth1"}}, ["pg2"])],
+)
+def test_virtual_ip_is_not_left_on_an_earlier_interface(configured, change, nodes):
+    before = configured(**redirect({"virtual_ip": ADDRESS}))
+    after = configured(**redirect({"virtual_ip": ADDRESS | change}))
+    assert refusal(before, after).count("ip addr flush dev eth0 ") == len(nodes)
+    (old,) = SettingRecords(after).refresh("main", WAITING, PAIR)
+    assert [fix.node for fix in old.undo] == nodes
+
+
+def test_virtual_ip_is_continued_if_a_node_with_another_interface_is_added(configured):
+    nodes = NODES | {"pg3": {"host": "192.0.2.13"}}
+    target = {"virtual_ip": ADDRESS | {"interfaces": {"pg3": "eth1"}}}
+    before = configured(**redirect({"virtual_ip": ADDRESS}))
+    after = configured(nodes=nodes, **redirect(target))
+    assert refusal(before, after) is None
+    assert removed(SettingRecords(after)) == []
