@@ -161,7 +161,7 @@ class ReadinessMonitor:
 
         Empty until the first probes have finished.
         """
-        self._raised_at: dict[tuple[str, NodeName | None], Instant] = {}
+        self._raised_at: dict[tuple[str, str], Instant] = {}
         """Since when each check has degraded the verdict, by its name and node."""
         self.objectives: tuple[Objective, ...] = ()
         self.judged_at: Instant | None = None
