@@ -769,6 +769,8 @@ def _check_problems(
     broken |= silent if Kind.COMMITS_HANG in kinds else set()
     measured = {problem.subject for problem in known if problem.kind is Kind.DISK_FULL}
     full = {c.node for c in failed if c.name == "disk_space" and c.node and not c.hazard}
+    if "" in measured:  # The journal's disk is full.
+        failed = [check for check in failed if check.name != "state_dir"]
     news = [
         check
         for check in failed

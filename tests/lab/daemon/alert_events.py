@@ -193,6 +193,8 @@ def waiting_commits(stage: Stage) -> None:
     stage.expect("FailoverdCommitsHang", primary.name, standby.name, shown="failoverd relax")
     stage.lasts()
     stage.site.power_on(standby)
+    stage.wait_until_well()
+    stage.site.reconfigure({"synchronous": "managed"})
 
 
 def pause(stage: Stage) -> None:
@@ -263,7 +265,9 @@ def reboots(stage: Stage) -> None:
 
 
 def add(stage: Stage) -> None:
-    stage.run(f"add {stage.site.boot_empty_host()} --name pg3 --yes")
+    address = stage.site.boot_empty_host()
+    stage.site.sync()  # The new host's sshd must survive a power cut.
+    stage.run(f"add {address} --name pg3 --yes")
     stage.recording.hold_last_with('node_up{cluster="main",node="pg3"} 0', LASTING_S)
 
 

@@ -34,16 +34,16 @@ WITH_KEEPER = {
     events.full_own_disk: "failoverd's own disk fills",
     events.full_standby: "The standby's disk fills",
     events.full_primary: "The primary's disk fills",
-    events.add: PLANNED,
-    events.two_lost_standbys: "One of two standbys is lost",
-    events.remove: PLANNED,
 }
 WITHOUT_KEEPER = {
     events.crash: "The primary crashes",
+    events.waiting_commits: "Commits wait for a lost standby",
     events.reboots: PLANNED,
     events.reload: PLANNED,
     events.daemon_restart: PLANNED,
-    events.waiting_commits: "Commits wait for a lost standby",
+    events.add: PLANNED,
+    events.two_lost_standbys: "One of two standbys is lost",
+    events.remove: PLANNED,
 }
 RECEIVERS = {"critical": "on-call", "warning": "default"}
 ALERT_OF_A_BUSY_MACHINE = "FailoverdLoopLate"
@@ -82,7 +82,7 @@ def test_table_lists_exactly_the_events_that_are_played():
 @pytest.mark.systemd
 @pytest.mark.campaign
 @pytest.mark.timeout(2400)
-@pytest.mark.parametrize("keeper", [True, False], ids=["keeper", "asynchronous"])
+@pytest.mark.parametrize("keeper", [True, False], ids=["keeper", "no_keeper"])
 def test_each_event_delivers_what_the_table_lists(lab, tmp_path, keeper):
     titles = WITH_KEEPER if keeper else WITHOUT_KEEPER
     limits = {"failover": {"max_per_day": 20}}

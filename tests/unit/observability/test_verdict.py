@@ -243,6 +243,16 @@ def test_all_is_well_needs_current_checks_that_do_not_fail(checks, expected):
     assert status["headline"][0] == expected
 
 
+@pytest.mark.parametrize(("is_full", "kind"), [(True, Kind.DISK_FULL), (False, Kind.CHECK)])
+def test_check_of_the_state_directory_does_not_repeat_a_full_disk(is_full, kind):
+    cluster = pair()
+    view = replace(cluster.machine.view, is_journal_disk_full=is_full)
+    machine = replace(cluster.machine, view=view)
+    readiness = readiness_document((Check(Verdict.FAIL, "", name="state_dir"),), (), 0.0)
+    status = status_document("main", machine, cluster.now, PAIR, readiness=readiness)
+    assert [problem["kind"] for problem in status["verdict"]["problems"]] == [kind]
+
+
 def test_block_needs_an_operator_only_once_it_has_lasted():
     cluster = pair().sees(dead(), gone()).sees(dead(), gone())
     assert verdict(cluster).startswith("Blocked: pg1 has crashed; pg2 is unreachable and may")
