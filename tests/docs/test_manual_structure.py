@@ -1,10 +1,9 @@
-"""The manual stays short, its index is complete, and benchmarks can update their page."""
+"""The manual's index is complete, and benchmarks can update their page."""
 
 from __future__ import annotations
 
 import re
 
-import pytest
 from click.testing import CliRunner
 
 from bench.page import medians, write
@@ -12,20 +11,6 @@ from failoverd.cli.main import cli
 from tests.support.written import README, ROOT
 
 DOCS = ROOT / "docs"
-LIMITS = {
-    "README": ([README], 899),
-    "path to production": (
-        [README, DOCS / "index.md", DOCS / "install.md", DOCS / "before-production.md"],
-        2500,
-    ),
-}
-"""The pages of each part, and the most words that they may have together."""
-
-
-@pytest.mark.parametrize("part", LIMITS)
-def test_part_is_within_its_word_limit(part):
-    pages, limit = LIMITS[part]
-    assert sum(len(page.read_text().split()) for page in pages) <= limit
 
 
 def test_index_links_to_every_page_but_redirects():

@@ -11,6 +11,8 @@ from tests.support.written import ROOT
 
 DESIGN = (ROOT / "docs" / "design.md").read_text()
 RULES = DESIGN.partition("## Safety rules\n")[2].partition("\n## ")[0]
+GUARANTEES = (ROOT / "docs" / "guarantees.md").read_text()
+PROMISES, _, EXCEPTIONS = GUARANTEES.partition("\n## Exceptions ")
 CLAUSE = re.compile(r"^- (\S+)\. (.*(?:\n  .*)*)", re.MULTILINE)
 CHECK = re.compile(r"\[(test|invariant)\]\(\.\./(tests/[\w/]+\.py)#(\w+)\),?")
 PLACES = {
@@ -35,12 +37,21 @@ def test_every_clause_names_an_existing_check():
 
 
 def test_every_guarantee_names_an_existing_check_and_its_exceptions():
-    _, *sections = (ROOT / "docs" / "guarantees.md").read_text().split("\n## ")
-    assert sections
-    for section in sections:
-        statement, _, exceptions = section.partition("\nExceptions:")
-        assert is_checked(statement), statement
-        assert exceptions.strip(), statement
+    _, *promises = PROMISES.split("\n### ")
+    assert promises
+    for promise in promises:
+        assert is_checked(promise), promise
+        assert "[exceptions](#" in promise, promise
+
+
+def test_every_exception_has_a_situation_a_consequence_and_a_prevention():
+    header = ["situation", "consequence", "prevention"]
+    rows = [row.split(" | ") for row in re.findall(r"^\| (.*) \|$", EXCEPTIONS, re.MULTILINE)]
+    exceptions = [row for row in rows if row != header]
+    assert exceptions
+    for cells in exceptions:
+        assert len(cells) == len(header), cells
+        assert all(cell.endswith(".") for cell in cells), cells
 
 
 @pytest.mark.parametrize(
