@@ -82,7 +82,7 @@ def process_ids(site):
 def install_on_empty_hosts(site, control):
     predict_and_apply(control)
     site.start_clients()
-    site.monitor.wait_ready()
+    site.wait_until_recovered()
     status = site.status()
     assert (status["primary"], list(status["nodes"])) == ("pg1", ["pg1", "pg2"])
     assert site.has_keeper
@@ -129,7 +129,9 @@ def refuse_accidents(site, control):
     assert_refused(control, "rejoin_delay", CHECK)
     assert_refused(control, "rejoin_delay")
     del control.variables["failoverd_cluster"]["rejoin_delay"]
-    assert_refused(control, "keeper", f"""{APPLY} -e '{{"failoverd_cluster": {{}}}}'""")
+    assert_refused(
+        control, "synchronous_standby_names", f"""{APPLY} -e '{{"failoverd_cluster": {{}}}}'"""
+    )
 
 
 def remove_a_lost_node(site, control):
@@ -306,6 +308,9 @@ def test_role_installs_and_upgrades_the_rpm_with_dnf(lab, tmp_path):
     monitor.run(["sh", "-ec", script])
     control = ControlNode(site, package)
     control.variables["failoverd_package_file"] = "{{ playbook_dir }}/failoverd.rpm"
+    # On Debian, Ansible cannot detect which dnf to use.
+    with (control.project / "playbook.yml").open("a") as playbook:
+        playbook.write("  module_defaults: {ansible.builtin.dnf: {use_backend: dnf4}}\n")
     predict_and_apply(control)
     assert changes_nothing(control, APPLY).changes == 0
 

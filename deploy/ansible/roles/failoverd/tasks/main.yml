@@ -1,5 +1,5 @@
 ---
-# Everything that can be refused by looking is refused before the first change.
+# A mistake in the list of nodes or in a secret is refused before the first change.
 - name: Compare the inventory with the cluster
   ansible.builtin.import_tasks: inspect_nodes.yml
 
