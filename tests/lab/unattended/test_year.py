@@ -104,7 +104,7 @@ MONTHS = (
     (AgingSite.replace_secrets, reboot),
     (AgingSite.replace_certificates, power_cut),
     (AgingSite.upgrade_packages, partition),
-    (nothing, long_absence_of_the_standby),
+    (AgingSite.remove_saved_wal, long_absence_of_the_standby),
 )
 
 

@@ -120,6 +120,12 @@ class AgingSite(FailoverdSite):
             neighbors.upgrade_unattended(host)
             host.sync()
 
+    def remove_saved_wal(self) -> None:
+        """Remove what each rewind has asked the operator to remove. A copy needs that room."""
+        for server in self.servers:
+            server.run(["sh", "-c", f"rm -rf {server.data_dir}.failoverd/wal-*"])
+            server.sync()
+
     def _trust(self, host, *authorities) -> None:
         bundle = b"".join(certificate.public_bytes(Encoding.PEM) for certificate, _ in authorities)
         host.run(["install", "-m", "644", "/dev/stdin", ROOT], input=bundle.decode())
