@@ -103,6 +103,8 @@ def _if_it_works(response: Response, machine: Machine, policy: Policy) -> Respon
     elif not why and (keeper := machine.keeper_seen) is not None and keeper.lacks_room:
         waits = would_wait_without(machine, policy, response.node, [machine.primary_report.name])
         why = "commits would wait, because the keeper has no space" if waits else ""
+    if not why and response.action is Action.FAILOVER and (policy.salvage or policy.keeper):
+        why = _why_missing_wal_does_not_fit(response.node, machine)
     return Response(Action.WAIT, response.node, why) if why else response
 
 
@@ -125,6 +127,20 @@ def _why_host_lacks_room(response: Response, machine: Machine) -> str:
         if is_low and is_failover and node == response.node:
             return f"the disk of the data or the WAL on {node} is full"
     return ""
+
+
+def _why_missing_wal_does_not_fit(node: NodeName, machine: Machine) -> str:
+    """Return why a standby could not store the WAL that a failover would copy to it, or ""."""
+    server, facts = machine.view.server(node), machine.view.report(node).host.facts
+    end, position = (
+        machine.memory.primary_lsn,
+        server and (server.received_lsn or server.replayed_lsn),
+    )
+    if end is None or position is None or facts is None or facts.free_bytes is None:
+        return ""
+    if end - position + PROMOTION_BYTES <= facts.free_bytes:
+        return ""
+    return f"the disk of {node} has no room for the WAL that it lacks"
 
 
 def why_journal_is_unreliable(machine: Machine) -> str:

@@ -9,7 +9,7 @@ from failoverd.core.reconcile.coverage import coverage
 from failoverd.core.state.events import OperatorPause
 from tests.support.builders import PAIR, PG2, PG3, gone, streaming
 from tests.support.dead_man import THREE, armed, watched, well
-from tests.support.unattended import UNATTENDED, healthy_cluster, primary
+from tests.support.unattended import UNATTENDED, healthy_cluster, on_host, primary
 
 
 def actions(cluster):
@@ -56,3 +56,11 @@ def test_lost_host_is_not_covered_while_one_of_two_witnesses_is_missing():
     cluster.sees(well(PG2), streaming(), gone())
     predicted = coverage(cluster.machine, cluster.now, cluster.policy).host_loss
     assert (predicted.action, PG3 in predicted.why) == ("wait", True)
+
+
+@pytest.mark.parametrize(("free_mb", "action"), [(100, "failover"), (60, "wait")])
+def test_standby_without_room_for_the_wal_that_it_lacks_is_not_promised(free_mb, action):
+    behind = on_host(streaming(50 << 20), free_bytes=free_mb << 20)
+    cluster = healthy_cluster().sees(primary(), behind)
+    crash = coverage(cluster.machine, cluster.now, cluster.policy).crash
+    assert (crash.action, "no room for the WAL" in crash.why) == (action, action == "wait")
