@@ -51,6 +51,10 @@ class Team:
         self.assert_untouched()
         return report
 
+    def undoes(self) -> None:
+        self.monitor.failoverd("setup", "--undo", "--yes", timeout_s=200)
+        self.assert_untouched()
+
     def adopt(self, lines: Sequence[dict[str, Any]], servers: Sequence[DatabaseHost]) -> None:
         """Put the lines into the templates, and render those."""
         for entry in lines:

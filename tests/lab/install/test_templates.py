@@ -117,7 +117,7 @@ def test_no_command_edits_either_file_from_first_setup_to_undo(lab, kind):
     team.render([])
     assert "revokes the earlier SSH key" in team.runs("setup --keeper")["text"]
     wait_for_standbys(operator, "pg1")
-    team.runs("setup --undo")
+    team.undoes()
     assert programs_and_keys(primary) == []
 
 
@@ -174,5 +174,5 @@ def test_templated_configuration_alone_leaves_pg_hba_to_setup(lab):
         team.runs("remove pg3")
     assert "192.0.2.13" not in pg1.run(["cat", pg1.sql("show hba_file")]).stdout
     assert not run_json(site.monitor, "remove pg3")["changed"]
-    team.runs("setup --undo")
+    team.undoes()
     assert our_files(pg1) == []
