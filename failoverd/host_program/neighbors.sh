@@ -55,9 +55,24 @@ say_missing_responder_part() {
 	for part in /etc/systemd/system/failoverd-health.socket "$service_file" /etc/failoverd-health/pgpass $programs $responder_state $boot_link; do
 		case $part in /*) [ -e "$part" ] || { say responder_lacks "$part" && return; } ;; esac
 	done
-	[ "$(echo "select coalesce((select auth_method in ('peer', 'trust', 'scram-sha-256', 'md5', 'password')
-		from pg_hba_file_rules where type = 'local' and database && '{all,postgres}' and user_name && '{all,failoverd_health}'
-		limit 1), false)" | sql 2 2>/dev/null)" != f ] || say responder_lacks "its local rule in pg_hba.conf"
+	missing_rules=$(print_responder_rules_query | sql 2 2>/dev/null) || return 0
+	case $missing_rules in
+	*lacks_local*) say responder_lacks "its local rule in pg_hba.conf" ;;
+	*lacks_remote*) say responder_lacks "its rules for the other nodes in pg_hba.conf" ;;
+	esac
+}
+
+# The nodes' addresses are not known here, so any rule that could admit another host is enough.
+print_responder_rules_query() {
+	cat <<'END'
+with rules as (
+  select *, auth_method in ('peer', 'ident', 'trust', 'scram-sha-256', 'md5', 'password') as admits
+    from pg_hba_file_rules where database && '{all,postgres}'
+     and exists (select from unnest(user_name) name where name ~ '^(all$|[+]?failoverd_health$|/)'))
+select case when (select admits from rules where type = 'local' limit 1) is not true then 'lacks_local'
+            when not exists (select from rules where type <> 'local' and admits
+                              and (address !~ '^(127[.]|::1$)' or not user_name && '{all}')) then 'lacks_remote' end;
+END
 }
 
 say_neighbors() {

@@ -88,7 +88,13 @@ from failoverd.setup.rotation import (
     refuse_lockout,
     without_keys,
 )
-from failoverd.setup.run_steps import look_at, read_password, read_secrets, what_is_left
+from failoverd.setup.run_steps import (
+    end_login_pause,
+    look_at,
+    read_password,
+    read_secrets,
+    what_is_left,
+)
 from failoverd.setup.session import DaemonLink, open_session
 from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
@@ -402,14 +408,14 @@ def _set_up_servers(
         return _sorted_out(wanted, rotation.added_to(needed), shells)
 
     done, pending, by_hand = steps_for(draft)
-    earlier, notice = rotation.without_own(pending), [*rotation.notice, *replacement.notice]
     final = _final_steps(
-        draft, local, earlier, recovers=bool(wanted.auto_recovery), starts=not by_hand
-    )
+        draft, local, rotation.without_own(pending),
+        recovers=bool(wanted.auto_recovery), starts=not by_hand,
+    )  # fmt: skip
     plan = ConfirmedPlan(confirm, record, verbose=wanted.verbose, templates=templates)
     if pending or final:
         plan.propose(
-            [*pending, *final], shells, after=notice,
+            [*pending, *final], shells, after=[*rotation.notice, *replacement.notice],
             effect=[*_effect(draft, servers, pending), *_gate_cost(pending)],
             obsolete=templates.obsolete_rules(cluster, servers, replacement.addresses),
         )  # fmt: skip
@@ -428,6 +434,7 @@ def _set_up_servers(
     if pending:
         plan.propose(pending, shells, effect=list(_effect(draft, servers, pending)))
         _carry_out(wanted, plan, pending, shells, rotation)
+        end_login_pause(pending, local, cluster)
     elif not by_hand:
         wanted.say("Everything is already set up.")
     if by_hand:

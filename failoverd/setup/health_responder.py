@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path, PurePosixPath
 
-from failoverd.config.grants import verifier
+from failoverd.config.grants import HEALTH_ROLE, verifier
 from failoverd.setup import health_server, steps
 from failoverd.setup.findings import Member, replicates_from
 from failoverd.setup.hosts import SetupError
@@ -22,7 +22,7 @@ from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step, checksum
 from failoverd.text import hba_rule
 
-ACCOUNT = "failoverd_health"
+ACCOUNT = HEALTH_ROLE
 """The name of the health check's system user and of its PostgreSQL role.
 
 They are the same so that peer authentication works.

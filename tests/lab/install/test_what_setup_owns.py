@@ -104,9 +104,9 @@ def installation(server):
     return {*lines(server, script), *rules_of(server), server.sql("show wal_keep_size")}
 
 
-def problems_of(site):
+def problems_of(site, *options):
     """Return the node and the first fix of each check that warns or fails."""
-    output = site.monitor.failoverd("check", "--json", check=False, timeout_s=200).stdout
+    output = site.monitor.failoverd("check", "--json", *options, check=False, timeout_s=200).stdout
     checks = json.loads(output)["clusters"]["main"]["checks"]
     checks = [check for check in checks if check["verdict"] in ("warn", "fail")]
     print(*(f"{c['node']} {c['check']}: {c['sentence']}\n  {c['fix']}" for c in checks), sep="\n")  # noqa: T201
@@ -122,7 +122,10 @@ def repair(site, removals, *, on_each_node):
     print("=====", *removals, sep="\n")  # noqa: T201
     for server, removal in zip(site.servers, removals, strict=True):
         server.run(["sh", "-ec", f"{removal}\nsystemctl daemon-reload\n{RELOAD}"])
-    advice = {node: fix for node, fix in problems_of(site) if fix.startswith("failoverd setup")}
+    # The daemon keeps its SSH connections for ten minutes.
+    options = ["--direct"] if on_each_node and "authorized_keys" in "".join(removals) else []
+    problems = problems_of(site, *options)
+    advice = {node: fix for node, fix in problems if fix.startswith("failoverd setup")}
     words = max(advice.values(), default="failoverd setup").split()[1:]
     setup = site.monitor.failoverd(*words, "--yes", check=False, timeout_s=200)
     for server, removal, whole in zip(site.servers, removals, complete, strict=True):
