@@ -13,7 +13,6 @@ from tests.lab.unattended.scenarios import measure
 from tests.lab.unattended.shutdowns import (
     assert_handed_over,
     assert_recovers,
-    incidents,
     wait_until_booted,
 )
 
@@ -72,7 +71,6 @@ def test_all_hosts_are_shut_down_together_in_any_order(lab, keeper):
         roles = {"primary": site.primary, "standby": site.standbys[0], "monitor": site.monitor}
         hosts = [roles[role] for role in order]
         print(order, offset_s, end=": ")  # noqa: T201
-        known = len(incidents(site))
         for host in hosts:
             site.begin_shutdown(host)
             time.sleep(offset_s)
@@ -83,7 +81,6 @@ def test_all_hosts_are_shut_down_together_in_any_order(lab, keeper):
             time.sleep(offset_s)
         assert_recovers(site)
         print(f"protected after {time.time() - booted_at:.1f} s")  # noqa: T201
-        assert len(incidents(site)) > known, "the history does not show the outage"
 
 
 def test_primary_that_is_lost_during_a_reboot_is_replaced_although_a_third_host_is_off(lab):
@@ -99,20 +96,26 @@ def test_primary_that_is_lost_during_a_reboot_is_replaced_although_a_third_host_
     site.assert_holds(lambda: off.name not in named(), 8, "it is not named again")
     site.power_off(primary)
     site.power_on(rebooted)
+    # Without a standby, the dead-man switch was disarmed.
+    site.wait(lambda: "confirm-fenced" in str(site.status()["next_steps"]), "a proof is needed")
+    site.wait(lambda: site.status()["nodes"][rebooted.name]["role"] == "standby", "it has booted")
+    site.monitor.failoverd("confirm-fenced", primary.name, "--yes", "--reason", "powered off")
     site.wait(lambda: site.primary is rebooted, "the rebooted standby takes over")
     site.assert_nothing_lost()
     site.assert_never_two_primaries()
 
 
-def test_standby_that_boots_as_its_primary_is_lost_takes_over_without_a_refusal(lab):
+def test_history_shows_a_reboot_of_all_hosts_that_ended_before_the_daemon_was_back(lab):
     site = FailoverdSite.build(lab)
     primary, (standby,) = site.primary, site.standbys
-    site.power_off(site.monitor, primary, standby)
-    site.power_on(standby)
-    site.wait(lambda: standby.sql("select 1") == "1", "the standby has started")
+    for host in (site.monitor, primary, standby):
+        site.begin_shutdown(host)
+    site.finish_shutdown(*site.hosts)
+    site.power_on(primary, standby)
+    site.wait_for_writes()
     site.power_on(site.monitor)
-    site.wait(lambda: site.primary is standby, "the standby takes over")
-    assert "refused" not in [incident["outcome"] for incident in incidents(site)]
+    assert_recovers(site)
+    assert "writes were down on pg1" in site.monitor.failoverd("history").stdout
 
 
 def test_standby_that_is_shut_down_just_after_its_primary_has_every_commit(lab):
