@@ -7,7 +7,8 @@
 #   fire no later and resolve later, which is why some alerts outlast their condition.
 # - An alert whose condition outlasts the cause is held back here with `unless`, so that its `for`
 #   starts again when the cause ends.
-# The rules are evaluated in order, and later ones use the results of earlier ones.
+# The rules are evaluated in order, and later ones use the results of earlier ones. Each alert is
+# sent as soon as it is evaluated, so a cause stands before the alerts that it inhibits.
 groups:
   - name: failoverd
     interval: 10s
@@ -64,6 +65,27 @@ groups:
             running, but this daemon cannot replace a failed primary. Run `systemctl status
             failoverd` on its host.
           runbook_url: docs/recovery.md#failoverdabsent
+
+      - alert: FailoverdCommitsHang
+        # There is one alert for each missing standby, so that the loss of another one is not inhibited.
+        # It stays while that standby catches up.
+        expr: >-
+          ((failoverd:standby_missing
+          or on (instance, job, cluster, node)
+          failoverd_node_up and on (instance, job, cluster, node) ALERTS{alertname="FailoverdCommitsHang"})
+          and on (instance, job, cluster) failoverd:commits_hang)
+          or on (instance, job, cluster) failoverd:commits_hang
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            {{ $labels.cluster }}: commits
+            {{- range query (printf `failoverd:primary{instance=%q,cluster=%q}` $labels.instance $labels.cluster) }}
+            on {{ .Labels.node }}{{ end }} wait for a synchronous standby
+            {{- with $labels.node }}, and {{ . }} is down{{ end }}
+          description: >-
+            The primary has fewer synchronous standbys than it requires. Run `failoverd status` to
+            see which are missing, and how to let commits continue.
+          runbook_url: docs/recovery.md#failoverdcommitshang
 
       - alert: FailoverdWritesDown
         expr: failoverd:writes_down
@@ -131,27 +153,6 @@ groups:
             no failover has started. It may still be serving clients, or `failover.mode` may require
             an operator. Run `failoverd status` and `failoverd history` for the reason.
           runbook_url: docs/recovery.md#failoverdprimarysuspect
-
-      - alert: FailoverdCommitsHang
-        # There is one alert for each missing standby, so that the loss of another one is not inhibited.
-        # It stays while that standby catches up.
-        expr: >-
-          ((failoverd:standby_missing
-          or on (instance, job, cluster, node)
-          failoverd_node_up and on (instance, job, cluster, node) ALERTS{alertname="FailoverdCommitsHang"})
-          and on (instance, job, cluster) failoverd:commits_hang)
-          or on (instance, job, cluster) failoverd:commits_hang
-        labels: {severity: critical}
-        annotations:
-          summary: >-
-            {{ $labels.cluster }}: commits
-            {{- range query (printf `failoverd:primary{instance=%q,cluster=%q}` $labels.instance $labels.cluster) }}
-            on {{ .Labels.node }}{{ end }} wait for a synchronous standby
-            {{- with $labels.node }}, and {{ . }} is down{{ end }}
-          description: >-
-            The primary has fewer synchronous standbys than it requires. Run `failoverd status` to
-            see which are missing, and how to let commits continue.
-          runbook_url: docs/recovery.md#failoverdcommitshang
 
       - alert: FailoverdDiskFull
         # It lasts two minutes longer, in which a server that the full disk has stopped can return.
