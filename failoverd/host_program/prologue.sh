@@ -36,7 +36,7 @@ unset PGHOST PGHOSTADDR PGPORT PGUSER PGDATABASE PGPASSWORD PGPASSFILE PGSERVICE
 : "${FD_request=}" "${FD_stall=600}" "${FD_rate=}" "${FD_in_place=}" "${FD_again=}" "${FD_restore=}" "${FD_copy_command=}"
 : "${FD_copy_from=}" "${FD_copy_conninfo=}" "${FD_locations=}" "${FD_wal_location=}" "${FD_behind=}" "${FD_shutdown=}"
 : "${FD_file=}" "${FD_lines=}" "${FD_address=}" "${FD_interface=}" "${FD_root=}" "${FD_ask=yes}"
-: "${FD_secret_logins=}" "${FD_consumers=}" "${FD_tools_stamp=}" "${FD_pages=}" "${FD_oldest_wal=}"
+: "${FD_secret_logins=}" "${FD_certificates=}" "${FD_consumers=}" "${FD_tools_stamp=}" "${FD_pages=}" "${FD_oldest_wal=}"
 
 EXIT_WRONG_CLUSTER=10
 EXIT_NOT_DONE=11
