@@ -52,10 +52,12 @@ class Context:
         there: Remote | None = None,
         *,
         reads_file: bool = False,
+        reports_on_file: bool = False,
     ) -> None:
         self.config = config_path(config)
         self._socket, self._remote = socket, there
         self._is_about_file = reads_file or bool(config or os.environ.get("FAILOVERD_CONFIG"))
+        self._needs_same_file = reads_file or reports_on_file
         self._is_default = there is None and not (socket or os.environ.get("FAILOVERD_SOCKET"))
         self.wanted = cluster
         self.yes, self.wait, self.timeout_s = False, True, 0.0
@@ -66,10 +68,11 @@ class Context:
 
     @functools.cached_property
     def daemon(self) -> str | Remote | OtherDaemon:
-        """The daemon to ask. One that runs with another file than the command's counts as none.
+        """The daemon to ask.
 
-        Its answers would otherwise pass for results about that file, and commands would reach a
-        cluster that the operator did not mean.
+        For a command that is about the file, a daemon that runs with another file counts as none,
+        because its answers would pass for results about that file. Any other command uses the file
+        only to find the daemon.
         """
         address = self.address_for()
         if isinstance(address, Remote) or not self._is_about_file:
@@ -85,9 +88,11 @@ class Context:
             return address
         if is_loaded_file(self.config, loaded):
             return address
-        click.echo(
-            f"The daemon on {address} runs with {loaded['file']}, so it is not used.", err=True
-        )
+        fact = f"daemon on {address} runs with {loaded['file']}"
+        if not self._needs_same_file:
+            click.echo(f"WARNING: the {fact}, not {self.config}", err=True)
+            return address
+        click.echo(f"The {fact}, so it is not used.", err=True)
         return OtherDaemon(self.config)
 
     def ask(

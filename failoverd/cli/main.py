@@ -69,6 +69,9 @@ ELSEWHERE = {
 READ_THE_FILE = frozenset({"check", "setup", "add", "remove", "set", "accept", "host-program"})
 """The commands that act on the configuration file's content, even if -c is not given."""
 
+REPORT_ON_THE_FILE = frozenset({"reload", "diff"})
+"""The other commands whose result would be taken for one about the file that -c names."""
+
 
 class CommandGroup(click.Group):
     def main(self, args: Sequence[str] | None = None, *more: Any, **options: Any) -> Any:
@@ -159,7 +162,10 @@ def cli(
     reads_file = context.invoked_subcommand in READ_THE_FILE
     if config and url and not reads_file:
         click.echo(f"WARNING: the daemon at {url} uses its own file, not {config}", err=True)
-    context.obj = Context(config, socket, cluster, daemon, reads_file=reads_file)
+    reports_on_file = context.invoked_subcommand in REPORT_ON_THE_FILE
+    context.obj = Context(
+        config, socket, cluster, daemon, reads_file=reads_file, reports_on_file=reports_on_file
+    )
 
 
 @cli.command()

@@ -74,10 +74,17 @@ def test_file_that_exceeds_the_usual_request_limit_is_compared(candidate):
     assert comparison(file)["differences"] == []
 
 
-@pytest.mark.parametrize("line", ["reload", "status", "pause", "history", "set a.b=1 --yes"])
+@pytest.mark.parametrize("line", ["reload", "set a.b=1 --yes"])
 def test_command_for_another_file_does_not_reach_the_daemon(live, candidate, line):
     result = run(candidate(), *line.split())
     assert (result.exit_code, result.stdout) == (3, "")
+    assert f"runs with {live}" in result.stderr
+
+
+@pytest.mark.parametrize("line", ["status", "history"])
+def test_copy_of_the_file_still_leads_other_commands_to_the_daemon(live, candidate, line):
+    result = run(candidate(), *line.split())
+    assert result.exit_code == 0
     assert f"runs with {live}" in result.stderr
 
 
