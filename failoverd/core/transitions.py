@@ -22,7 +22,6 @@ from failoverd.core.diagnosis.diagnosis import (
     describe,
     diagnose,
 )
-from failoverd.core.diagnosis.starting_standby import is_replaying_own_wal
 from failoverd.core.facts.cluster import Now, in_seconds
 from failoverd.core.failover import logical_slots, salvage
 from failoverd.core.failover.failed_promotion import (
@@ -99,9 +98,6 @@ TWO_LOOKS_APART_S = 0.15
 This is long enough to see systemd restart the server (RestartSec= defaults to 100 ms). A later
 restart is caught by the fence, which checks the server again before it writes standby.signal.
 """
-
-REPLAY_WAIT_S = 10.0
-"""How long beyond the threshold a failover waits for a restarted standby before it is refused."""
 
 REVERTS = 3
 """The maximum number of attempts to undo a failover.
@@ -222,23 +218,9 @@ def suspect(
             return state
         return replace(state, would=describe_would_begin(incident, machine, now, policy))
     started = start_failover(incident, machine, now, policy)
-    if not isinstance(started, Blocked):
-        return started
-    is_early = now.monotonic - state.since < policy.threshold_s + REPLAY_WAIT_S
-    if is_early and started.reason is BlockReason.NO_CANDIDATE and _awaits_replay(machine):
-        return state
-    return replace(started, diagnosis=state.diagnosis, diagnosed_at=state.since)
-
-
-def _awaits_replay(machine: Machine) -> bool:
-    """Return whether a restarted standby is about to show how much WAL it has.
-
-    That takes a moment after every start, so it is no reason to report a refused failover.
-    """
-    return any(
-        report.server is not None and is_replaying_own_wal(report.server, report, machine.memory)
-        for report in machine.view.others(machine.primary_report.name)
-    )
+    if isinstance(started, Blocked):
+        return replace(started, diagnosis=state.diagnosis, diagnosed_at=state.since)
+    return started
 
 
 def _is_failover_due(state: Suspect, machine: Machine, now: Now, policy: Policy) -> bool:

@@ -9,7 +9,6 @@ import pytest
 from failoverd.core.facts.cluster import (
     SHUTDOWN_MAINTENANCE_S,
     ControlState,
-    Outcome,
     Timeline,
     WallTime,
 )
@@ -35,7 +34,7 @@ from failoverd.core.state.effects import (
 from failoverd.core.state.events import Observed, OperatorMaintains, OperatorPause, Trigger
 from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.results import Checkpointed, Confirmed, NotConfigured, Promoted
-from failoverd.core.state.states import Blocked, Fencing, Reverting, Suspect, Watching
+from failoverd.core.state.states import Fencing, Reverting, Watching
 from failoverd.core.step import step
 from failoverd.journal.records import TimedEntry, false_alarms
 from failoverd.observability.headline import history_row, what_happened
@@ -49,7 +48,6 @@ from tests.support.builders import (
     PG1,
     PG2,
     WORDS,
-    cut_off,
     dead,
     gone,
     healthy,
@@ -263,28 +261,6 @@ def test_history_and_report_say_that_the_host_was_shut_down_and_nothing_was_lost
     assert "pg1 rejoins by itself when its host has booted." in next_steps(incident, teller.of(1))
     assert history_row(incident)[1] == "pg1's host was shut down, switchover"
     assert what_happened(incident).startswith("pg1's host was shut down, pg2 took over")
-
-
-def sees_rebooted_standby_alone(daemon, lag=0):
-    return daemon.sees(gone(), cut_off(lag, reach=Outcome.TIMED_OUT, position_unknown=True))
-
-
-def test_short_wait_for_a_rebooted_standbys_replay_is_no_refused_failover():
-    daemon = watching(replace(READY, fences_without_host=True))
-    teller = Teller(daemon)
-    for lag in range(6, 0, -1):
-        assert isinstance(sees_rebooted_standby_alone(daemon, lag).state, Suspect)
-    for _ in range(3):
-        sees_rebooted_standby_alone(daemon, 1)
-    assert isinstance(daemon.state, Fencing)
-    assert not [entry for _, _, entry in teller.rows if entry.outcome]
-
-
-def test_long_wait_for_a_rebooted_standbys_replay_blocks_the_failover():
-    daemon = watching(replace(READY, fences_without_host=True))
-    for lag in range(20, 0, -1):
-        sees_rebooted_standby_alone(daemon, lag)
-    assert isinstance(daemon.state, Blocked)
 
 
 @pytest.mark.parametrize("was_restarted", [True, False])

@@ -27,7 +27,6 @@ from failoverd.core.state.states import (
     Promoting,
     Reverting,
     Salvaging,
-    Suspect,
 )
 from failoverd.effects.context import WalOnDisk
 from failoverd.effects.fence import _wal_arguments
@@ -295,9 +294,7 @@ def test_standby_with_unknown_position_is_eligible_only_with_salvage():
         return daemon.sees(dead(), restarted).sees(dead(), restarted, after=0.21)
 
     assert isinstance(crash(PAIR).state, Fencing)
-    waiting = crash(replace(PAIR, salvage=False))
-    assert isinstance(waiting.state, Suspect)
-    assert isinstance(waiting.sees(dead(), restarted, after=2).state, Fencing)
+    assert isinstance(crash(replace(PAIR, salvage=False)).state, Blocked)
 
 
 def ends_at(lsn):
