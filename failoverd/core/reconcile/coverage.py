@@ -132,10 +132,8 @@ def _why_host_lacks_room(response: Response, machine: Machine) -> str:
 def _why_missing_wal_does_not_fit(node: NodeName, machine: Machine) -> str:
     """Return why a standby could not store the WAL that a failover would copy to it, or ""."""
     server, facts = machine.view.server(node), machine.view.report(node).host.facts
-    end, position = (
-        machine.memory.primary_lsn,
-        server and (server.received_lsn or server.replayed_lsn),
-    )
+    end = machine.memory.primary_lsn
+    position = None if server is None else server.received_lsn or server.replayed_lsn
     if end is None or position is None or facts is None or facts.free_bytes is None:
         return ""
     if end - position + PROMOTION_BYTES <= facts.free_bytes:
