@@ -20,11 +20,11 @@ OF_OTHER_FEATURES = (
 """tests/unit/observability/test_alert_rules.py checks the queries for these metrics."""
 
 
+@pytest.mark.timeout(400)
 def test_alert_rules_pass_promtool():
     run(["promtool", "check", "rules", monitored.RULES])
-    result = run(
-        ["promtool", "test", "rules", monitored.RULES.with_suffix(".test.yml")], check=False
-    )
+    cases = monitored.RULES.with_suffix(".test.yml")
+    result = run(["promtool", "test", "rules", cases], check=False, timeout_s=300)
     assert result.returncode == 0, result.stdout + result.stderr
 
 
