@@ -12,7 +12,7 @@ from tests.lab.harness.powered import DebianServer
 from tests.lab.harness.server import DATA_DIR
 from tests.support.written import ROOT
 
-pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(2400)]
 
 PLACEHOLDERS = {
     "UNIT": "postgresql[@-]15-main", "HOME": "/var/lib/postgresql", "DATA": DATA_DIR,
@@ -136,7 +136,6 @@ def repair(site, removals, *, on_each_node):
     site.wait_until_protected()
 
 
-@pytest.mark.campaign
 def test_check_notices_each_removal_and_its_fix_restores_everything(lab):
     site = FailoverdSite.build(lab, setup_options=["--health-port", "8008"])
     assert not [fix for _, fix in problems_of(site) if fix.startswith("failoverd setup")]
