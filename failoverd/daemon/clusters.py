@@ -659,7 +659,7 @@ class Clusters:
         notices, now = self._notices[cluster], clock.now()
         for document in notices.relaxation.of(step.before, step.after, step.entry, now, policy):
             self._notifications.note(document)
-        if step.entry is not None and step.entry.is_news:
+        if notices.is_concerned(step):
             last = self.incidents.latest_known(cluster)
             notices.comparisons = self.readiness[cluster].findings().comparisons
             for document in notices.of(step, ongoing, now, policy, last):

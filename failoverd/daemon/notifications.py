@@ -56,7 +56,7 @@ from failoverd.observability.incident_summary import summary
 from failoverd.observability.metrics import Metrics
 from failoverd.observability.ongoing_problems import KeeperWatch, Ongoing
 from failoverd.observability.step_lines import step_document, step_lines
-from failoverd.observability.verdict import Kind, Level, reinstall_command
+from failoverd.observability.verdict import LASTING_S, Kind, Level, reinstall_command
 from failoverd.text import as_sentence, capital, on_one_line, visible
 from failoverd.transport.local import run_program
 
@@ -184,6 +184,16 @@ class StepNotices:
         """
         self.comparisons: Mapping[NodeName, Comparison] = {}
         """The latest comparison of each standby with the primary."""
+        self._refusal: tuple[dict[str, Any], float] | None = None
+        """The notification of an automatic failover's refusal, and when it is due.
+
+        A block often ends by itself within seconds, for example once a rebooted standby has
+        replayed its WAL. That must page nobody.
+        """
+
+    def is_concerned(self, step: StepDone) -> bool:
+        """Return whether the step may cause a notification."""
+        return self._refusal is not None or (step.entry is not None and step.entry.is_news)
 
     def _account(self, number: Epoch) -> str:
         """Describe the failover that has just succeeded, with any data known to be missing."""
@@ -202,6 +212,8 @@ class StepNotices:
     ) -> Iterator[dict[str, Any]]:
         """Yield the notifications for a step. `last` is the cluster's latest incident."""
         cluster, before, after, entry = self._cluster, step.before, step.after, step.entry
+        if refusal := self._lasting_refusal(after, now):
+            yield _with_way_out(refusal, after, ongoing, now, policy)
         if entry is None or not entry.is_news:
             return
         number, at = incident_of_step(before, step.event, after), now.wall
@@ -222,16 +234,27 @@ class StepNotices:
         change = notice(cluster, before, after, entry, number, at)
         if change and change["kind"] == NoticeKind.SUCCEEDED and number and self._records:
             yield change | {"sentence": self._account(number)}
+        elif change and change["kind"] == NoticeKind.REFUSED and entry.trigger is Trigger.AUTOMATIC:
+            self._refusal = change, now.monotonic + LASTING_S
         elif change:
-            outage = ongoing.write_outage(after, now, policy)
-            steps = map(step_document, ongoing.way_out(after, now, policy).steps)
-            yield _with_steps(_led_by(outage.sentence if outage else "", change), list(steps))
+            yield _with_way_out(change, after, ongoing, now, policy)
         if last and last["id"] == number and last["loss_proven"] and last["synchronous_only"]:
             return  # The old primary's extra commits were still waiting for a standby.
         loss = _loss_notice(cluster, after, entry, number, at)
         if loss is not None and loss["incident"] not in self._losses:
             self._losses.add(loss["incident"])
             yield loss
+
+    def _lasting_refusal(self, machine: Machine, now: Now) -> dict[str, Any] | None:
+        """Return the postponed refusal once it is due. Forget it if the block has ended."""
+        if self._refusal is None or not isinstance(machine.state, Blocked):
+            self._refusal = None
+            return None
+        refusal, due_at = self._refusal
+        if now.monotonic < due_at:
+            return None
+        self._refusal = None
+        return refusal
 
 
 def notice(
@@ -253,6 +276,15 @@ def notice(
     if kind is NoticeKind.SUCCEEDED and entry.loss is not None:
         sentence = f"{as_sentence(capital(entry.loss.sentence))} {sentence}"
     return _message(kind, sentence, "") | _context(cluster, after, entry, incident, at)
+
+
+def _with_way_out(
+    notice: dict[str, Any], machine: Machine, ongoing: Ongoing, now: Now, policy: Policy
+) -> dict[str, Any]:
+    """Add the length of the outage and the operator's steps to a notification."""
+    outage = ongoing.write_outage(machine, now, policy)
+    steps = map(step_document, ongoing.way_out(machine, now, policy).steps)
+    return _with_steps(_led_by(outage.sentence if outage else "", notice), list(steps))
 
 
 def _with_steps(notice: dict[str, Any], steps: Sequence[NextStepStatus]) -> dict[str, Any]:

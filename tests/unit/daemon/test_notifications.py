@@ -12,10 +12,10 @@ from types import SimpleNamespace
 import pytest
 
 from failoverd.config.daemon_section import Notify, Webhook
-from failoverd.core.facts.cluster import WalLoss
+from failoverd.core.facts.cluster import Outcome, WalLoss
 from failoverd.core.policy import Mode
-from failoverd.core.reporting.journal_entry import EntryKind
-from failoverd.core.state.events import DeadlinePassed
+from failoverd.core.reporting.journal_entry import EntryKind, journal_entry
+from failoverd.core.state.events import DeadlinePassed, Observed
 from failoverd.core.state.results import StillAlive
 from failoverd.daemon import notifications
 from failoverd.daemon import notifications as spool
@@ -25,7 +25,7 @@ from failoverd.daemon.notifications import NoticeKind, StepNotices, notice, sign
 from failoverd.observability.metrics import Metrics
 from failoverd.observability.ongoing_problems import Ongoing
 from tests.support.api_server import authority
-from tests.support.builders import gone
+from tests.support.builders import PAIR, cut_off, gone, watching
 from tests.support.certificates import issue, written
 from tests.support.logical_slots import COPY, KEEP, Publishing, follower, publisher
 from tests.support.metrics import served
@@ -108,6 +108,29 @@ def test_observe_mode_notifies_what_would_have_been_done():
     assert document["kind"] == NoticeKind.OBSERVED
     assert "failoverd would fail over from pg1" in document["sentence"]
     assert all(item.is_news for *_, item, _ in story.steps if item is not None and item.outcome)
+
+
+def sees_rebooted_standby_alone(daemon, lags):
+    """Return the notifications while the only standby replays its WAL, at one poll a second."""
+    step_notices, ongoing, documents = StepNotices("main"), Ongoing(), []
+    for lag in lags:
+        before = daemon.machine
+        daemon.sees(gone(), cut_off(lag, reach=Outcome.TIMED_OUT, position_unknown=True))
+        event = Observed(daemon.machine.view)
+        entry = journal_entry(before, event, daemon.machine, daemon.policy)
+        done = StepDone(before, event, daemon.machine, entry)
+        ongoing.stepped(event, daemon.machine, daemon.now)
+        if step_notices.is_concerned(done):
+            documents += step_notices.of(done, ongoing, daemon.now, daemon.policy)
+    return documents
+
+
+@pytest.mark.parametrize(("replay_s", "kinds"), [(6, ["begun"]), (40, ["refused", "begun"])])
+def test_refusal_is_notified_only_if_the_block_lasts(replay_s, kinds):
+    daemon = watching(replace(PAIR, fences_without_host=True))
+    documents = sees_rebooted_standby_alone(daemon, [*range(replay_s, 0, -1), *[1] * 15])
+    assert [document["kind"] for document in documents] == kinds
+    assert documents[0]["sentence"].startswith("No write has been seen for")
 
 
 def test_brief_probe_failure_sends_no_notification():
