@@ -48,6 +48,17 @@ def slots_to_inherit(memory: Memory) -> tuple[Slot, ...]:
     return (*own, *owed.values())
 
 
+def with_gaps_of_consumers(memory: Memory, nodes: Collection[NodeName]) -> Memory:
+    """Record the consumers that have lost WAL, because the next primary will lack their slots."""
+    gaps = {
+        f"the slot {slot.name} was invalidated on an earlier primary: reset its consumer, and take"
+        " a new base backup"
+        for slot in memory.slots
+        if slot.name in memory.invalidated_slots and is_consumer_slot(slot, memory, nodes)
+    }
+    return replace(memory, archive_gaps=memory.archive_gaps | gaps, invalidated_slots=frozenset())
+
+
 def still_owed(
     memory: Memory, primary: ServerFacts, nodes: Collection[NodeName]
 ) -> tuple[Slot, ...]:

@@ -333,6 +333,8 @@ class Memory:
     """Each standby's application_name on the primary, if its address identifies it uniquely."""
     slots: tuple[Slot, ...] = ()
     """The primary's replication slots, as last observed."""
+    invalidated_slots: frozenset[str] = stored(frozenset[str](), added=True)
+    """Those of `slots` whose WAL was removed. `slots` does not tell them from unused ones."""
     custom_slots: Mapping[NodeName, str] = stored(factory=dict[NodeName, str], added=True)
     """The `primary_slot_name` of each standby whose slot is not simply named after the node."""
     slots_owed: tuple[Slot, ...] = ()
@@ -664,6 +666,7 @@ def _remember_primary(memory: Memory, report: NodeReport, policy: Policy) -> Mem
         promise=guarantee and replace(guarantee, bypasses=server.sync_bypasses),
         # Omit the values that change on every probe, so that they do not cause journal writes.
         slots=tuple(_lasting_part(slot) for slot in server.slots if not slot.temporary),
+        invalidated_slots=frozenset(s.name for s in server.slots if s.wal_status == LOST),
         required=server.limits or memory.required,
         application_names=_application_names(memory, server, policy),
         primary_lsn=lsn,

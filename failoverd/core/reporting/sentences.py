@@ -478,6 +478,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "upstreams": "which standbys are cascaded",
     "required": "the primary's settings that a standby must match or exceed",
     "slots": "the primary's replication slots",
+    "invalidated_slots": "which replication slots were invalidated",
     "custom_slots": "which replication slot a standby uses",
     "other_managers": "which other failover managers are running",
     "application_names": "a standby's application_name",

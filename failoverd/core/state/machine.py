@@ -9,7 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from failoverd.core.diagnosis.consumer_slots import consumer_slots, slots_to_inherit
+from failoverd.core.diagnosis.consumer_slots import (
+    consumer_slots,
+    slots_to_inherit,
+    with_gaps_of_consumers,
+)
 from failoverd.core.diagnosis.diagnosis import Diagnosis, diagnose
 from failoverd.core.diagnosis.impostors import detect_impostor
 from failoverd.core.diagnosis.memory import (
@@ -826,7 +830,7 @@ def _after_promotion(
             jobs[old] = NodeJob(Job.OWED_GUARD, machine.epoch, told=True)
     jobs[primary] = NodeJob(Job.EQUIPPING, machine.epoch)
     memory = replace(
-        without_process_fields(machine.memory),
+        without_process_fields(with_gaps_of_consumers(machine.memory, machine.view.nodes)),
         primary=primary,
         primary_since=now.monotonic,
         timeline=state.confirmed.timeline,
@@ -1000,6 +1004,8 @@ def adopt_primary(machine: Machine, name: NodeName, since: Instant) -> Machine:
 def with_primary(machine: Machine, name: NodeName, timeline: Timeline, since: Instant) -> Machine:
     """Make this node the primary on that timeline, and mark any other primary as replaced."""
     previous = machine.memory
+    if name != previous.primary:
+        previous = with_gaps_of_consumers(previous, machine.view.nodes)
     memory = replace(
         without_process_fields(previous),
         primary=name,

@@ -6,11 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import GateState, Sender, Slot
+from failoverd.core.facts.cluster import GateState, Sender, Slot, slot_name
 from failoverd.core.policy import Mode
 from failoverd.core.readiness.decisions import CERTIFICATE_EXPIRES
 from failoverd.core.readiness.survey import warns
 from failoverd.core.state.effects import PreparePrimary, Redirect, Thaw
+from failoverd.core.state.events import OperatorAcknowledges
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.results import PrimaryPrepared, Thawed
 from failoverd.observability.status_document import readiness_document, status_document
@@ -72,6 +73,35 @@ def test_dropping_the_slot_ends_the_wait():
 @pytest.mark.parametrize("status", ["lost", ""])
 def test_slot_that_retained_no_wal_is_not_inherited(status):
     assert problems_with(failed_over(Slot("vault", False, status, None))) == []
+
+
+def gaps_of(cluster):
+    problems = cluster.status()["verdict"]["problems"]
+    return [problem["detail"] for problem in problems if problem["subject"] == "archive_gap"]
+
+
+@pytest.mark.parametrize("change", [failed_over, with_slot], ids=["failover", "by_hand"])
+def test_invalidated_slot_is_reported_after_a_change_of_primary_until_it_is_acknowledged(change):
+    cluster = change(Slot("vault", False, "lost", None))
+    problems_with(cluster)
+    cluster = cluster.restarted(away_s=60)
+    problems_with(cluster)
+    (gap,) = gaps_of(cluster)
+    assert gap.startswith(
+        "The slot vault was invalidated on an earlier primary: reset its consumer"
+    )
+    cluster.told(OperatorAcknowledges("ann"))
+    problems_with(cluster)
+    assert gaps_of(cluster) == []
+
+
+@pytest.mark.parametrize(
+    "slot", [AWAY, Slot("vault", False, "", None), Slot(slot_name(PG2), False, "lost", None)]
+)
+def test_valid_or_unused_slot_and_that_of_a_node_leave_no_gap(slot):
+    cluster = failed_over(slot)
+    problems_with(cluster)
+    assert gaps_of(cluster) == []
 
 
 def test_each_node_that_is_promoted_by_hand_gets_the_slot():
