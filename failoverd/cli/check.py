@@ -188,8 +188,11 @@ def check_lines(cluster: str, document: Readiness, *, everything: bool) -> Itera
     passed checks comes last.
     """
     shown_fixes: set[str] = set()
+    results = (
+        document["checks"] if everything else list(_with_each_timeout_once(document["checks"]))
+    )
     for verdict, word in WORDS.items():
-        for result in document["checks"]:
+        for result in results:
             if result["verdict"] == verdict:
                 where = f"{cluster}/{result['node']}" if result["node"] else cluster
                 yield f"{word}  {where}: {result['check']}: {result['sentence']}"
@@ -206,6 +209,20 @@ def check_lines(cluster: str, document: Readiness, *, everything: bool) -> Itera
         yield from (f"rto   {cluster}: {result['sentence']}" for result in document["objectives"])
     elif passed := sum(result["verdict"] == "pass" for result in document["checks"]):
         yield f"pass  {cluster}: {passed} checks (--all lists them)"
+
+
+def _with_each_timeout_once(checks: list[CheckResult]) -> Iterator[CheckResult]:
+    """Yield the results, with only one for all those that report nothing but the same timeout."""
+    groups: dict[tuple[str | None, str], list[CheckResult]] = {}
+    for result in checks:
+        if activity := result.get("timed_out"):
+            groups.setdefault((result["node"], activity), []).append(result)
+        else:
+            yield result
+    for (_, activity), (first, *others) in groups.items():
+        more = f"{first['check']} and {len(others)} more"
+        sentence = f"{activity} timed out, so they have no current result (--all lists them)"
+        yield {**first, "check": more, "sentence": sentence} if others else first
 
 
 def _passed_check_lines(cluster: str, checks: list[CheckResult]) -> Iterator[str]:

@@ -23,6 +23,8 @@ class CheckResult(TypedDict):
     """Whether this result keeps the cluster's verdict from being "All is well"."""
     overdue: NotRequired[bool]
     """Whether it does so only because timeouts have left it without a recent result."""
+    timed_out: NotRequired[str]
+    """The activity whose timeout is all that this warning reports. Otherwise it is empty."""
     downgraded: NotRequired[bool]
     """Whether this is a failure that counts as a warning, since another standby could take over."""
     hazard: NotRequired[str]

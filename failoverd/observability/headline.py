@@ -44,7 +44,8 @@ def headline(
             (first if fits else left_over).append(sentence)
     details = dict.fromkeys(line for p in verdict["problems"] for line in p["detail"].split("\n"))
     last = "" if has_open_incident(status) else _last_failover(status, now, is_balanced=is_balanced)
-    lines = filter(None, (*details, " ".join(left_over), last))
+    # A problem is named before the advice about it.
+    lines = filter(None, (" ".join(left_over), *details, last))
     return (" ".join(first), _forecast(status)), list(lines)
 
 
@@ -128,7 +129,9 @@ def node_notes(status: Status) -> Iterator[str]:
             notes.insert(-1, progress_bar(progress))
         if restart is not None:
             notes.append(_RESTART_NOTES[restart["phase"]].format(node=name, why=restart["why"]))
-        error = node.get("last_error", "")
+        # A rejoin stops the server itself, and reports an error that holds it up.
+        is_rejoining = node["job"] == "rejoining" and node["job_detail"]
+        error = "" if is_rejoining else node.get("last_error", "")
         if error not in " ".join([status["sentence"], *notes]):
             notes.append(f"{name} is down. The last error in its log is {error}")
         if window and window["reason"]:

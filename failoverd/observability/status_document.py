@@ -90,6 +90,7 @@ def readiness_document(
                 "note": item.is_note,
                 "in_verdict": item.in_verdict,
                 "overdue": item.is_overdue,
+                "timed_out": item.timed_out,
                 "downgraded": item.is_downgraded,
                 "hazard": item.hazard,
             }

@@ -67,6 +67,8 @@ class Check:
     """Whether the cluster's verdict counts this result although it is not a failure."""
     is_overdue: bool = False
     """Whether it counts only because timeouts have left it without a recent result."""
+    timed_out: str = ""
+    """The activity whose timeout is all that this warning reports."""
     is_downgraded: bool = False
     """Whether it would be a failure if no other standby could take over."""
     concern: Concern | None = None

@@ -60,4 +60,5 @@ def with_timeouts(check: Check, row: Row, survey: Survey) -> Check:
         return replace(check, sentence=sentence)
     fixes = check.fixes or (TIMEOUT_FIX,)
     warning = Check(Verdict.WARN, sentence, fixes, check.name, check.node)
-    return replace(warning, is_problem=is_overdue, is_overdue=is_overdue)
+    timed_out = "" if has_finding else step.activity
+    return replace(warning, is_problem=is_overdue, is_overdue=is_overdue, timed_out=timed_out)

@@ -77,6 +77,8 @@ def test_status_quotes_a_standby_that_shut_itself_down():
 
     status = Cluster(watching().sees(healthy(), stopped), healthy(), stopped).status
     assert f"pg2 is down. The last error in its log is {QUOTE}" in node_notes(status)
+    status["nodes"]["pg2"] |= {"job": "rejoining", "job_detail": "pg2 is rejoining: starting it"}
+    assert QUOTE not in " ".join(node_notes(status))
 
 
 def test_failed_revert_quotes_the_error():

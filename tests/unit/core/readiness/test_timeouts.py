@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from failoverd.cli.check import check_lines
 from failoverd.core.readiness import steps
 from failoverd.core.readiness.checks import NAMES, run_checks
 from failoverd.core.readiness.end_to_end import Reach, RedirectProblem, Verification
@@ -46,6 +47,16 @@ def test_kept_result_is_a_warning_with_its_age_and_leaves_the_verdict_alone(step
 def test_vital_step_without_a_recent_result_degrades_the_cluster(step, age_s):
     survey = replace(healthy(), timeouts={(PG2, step): age_s})
     assert problems(survey) == [("degraded", "Some checks time out: see `failoverd check`.")]
+
+
+def test_check_prints_a_timeout_once_unless_it_lists_everything():
+    survey = replace(healthy(), timeouts={(PG2, steps.HOST): 40.0})
+    document = readiness_document(run_checks(survey), (), 0)
+    (brief,), full = (
+        [line for line in check_lines("main", document, everything=flag) if "timed out" in line]
+        for flag in (False, True)
+    )
+    assert f" and {len(full) - 1} more: probing the host timed out" in brief
 
 
 def test_kept_failure_stays_a_failure():
