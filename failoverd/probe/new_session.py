@@ -3,28 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
 from dataclasses import replace
 
 from failoverd.core.diagnosis.overload import UNANSWERED
 from failoverd.core.facts.cluster import Look, Outcome
-from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
+from failoverd.transport.postgres import SqlAddress, SqlSession
 
 
-async def open_session(
-    address: SqlAddress,
-    monotonic: Monotonic,
-    timeout_s: float,
-    like: SqlSession | None = None,
-    *,
-    logs_in: bool = True,
+async def with_timeout_cause(
+    connecting: Awaitable[tuple[Look, SqlSession | None]], address: SqlAddress, timeout_s: float
 ) -> tuple[Look, SqlSession | None]:
-    """Connect like `connect`, and mark a timeout as UNANSWERED if the host accepts connections.
+    """Await a connection, and mark its timeout as UNANSWERED if the host accepts connections.
 
     That is tested during the second half of the timeout, so it adds no delay.
     """
     accepted = asyncio.create_task(_is_accepted(address, timeout_s / 2))
     try:
-        look, session = await connect(address, monotonic, timeout_s, like, logs_in=logs_in)
+        look, session = await connecting
         if look.outcome is Outcome.TIMED_OUT and accepted.done() and accepted.result():
             look = replace(look, code=UNANSWERED)
     finally:

@@ -37,7 +37,7 @@ from failoverd.fast_replace import replace
 from failoverd.host_program.status_query import STATUS
 from failoverd.probe.commit_wait import sees_commit_wait
 from failoverd.probe.last_login import LastLogin
-from failoverd.probe.new_session import open_session
+from failoverd.probe.new_session import with_timeout_cause
 from failoverd.probe.write_check import WriteCheck
 from failoverd.transport.error_outcomes import CANNOT_CONNECT_NOW
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
@@ -296,9 +296,7 @@ class SqlProbe:
             fresh, session = connected
             if fresh.ok and session is None and (not held.ok or self._needs_login()):
                 earlier_status = self._status
-                fresh, session = await open_session(
-                    self._address, self._monotonic, timeout_s, like=self.held
-                )
+                fresh, session = await self._open_session(timeout_s)
             if session is not None:
                 self._last_login.record(earlier_status, fresh.began_at)
             if session is not None and not held.ok:
@@ -421,10 +419,13 @@ class SqlProbe:
         """
         if self._connecting is None and self._ends_at is not None:
             left_s = max(min_timeout_s, self._ends_at - self._monotonic())
-            connecting = open_session(
-                self._address, self._monotonic, left_s, like=self.held, logs_in=logs_in
-            )
-            self._connecting = asyncio.create_task(connecting)
+            self._connecting = asyncio.create_task(self._open_session(left_s, logs_in=logs_in))
+
+    async def _open_session(
+        self, timeout_s: float, *, logs_in: bool = True
+    ) -> tuple[Look, SqlSession | None]:
+        connecting = connect(self._address, self._monotonic, timeout_s, self.held, logs_in=logs_in)
+        return await with_timeout_cause(connecting, self._address, timeout_s)
 
     async def again(self, result: SqlRound, timeout_s: float) -> SqlRound:
         """Repeat the status query in the persistent session, and return the updated probe result.
