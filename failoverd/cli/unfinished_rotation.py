@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
-from failoverd.config.accepted_secrets import replaced_secrets
+from failoverd.config.accepted_secrets import accepted_file, replaced_secrets
 from failoverd.config.files import SecretMissing, first_line
 from failoverd.config.models import Configuration
 from failoverd.observability.documents import CheckResult
@@ -22,7 +22,8 @@ _EVERY_NODE = "every node"
 def rotation_warnings(file: Path, configuration: Configuration, name: str) -> list[CheckResult]:
     """Return a warning for each replaced file. It takes root to find any."""
     cluster, places = configuration.clusters[name], defaultdict[Path, list[str]](list)
-    for secret in replaced_secrets(name, cluster, configuration.daemon.state_dir):
+    stored_in = accepted_file(configuration.daemon.control_socket)
+    for secret in replaced_secrets(name, cluster, stored_in):
         places[secret.file].append(secret.where or _EVERY_NODE)
     for node in _nodes_with_earlier_health_password(file, name):
         if node in cluster.nodes:

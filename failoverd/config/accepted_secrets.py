@@ -3,11 +3,16 @@
 An operator replaces a secret's file first, and `failoverd setup` changes the servers later. Until a
 server accepts the new secret, the daemon logs in to it with the earlier one. That also covers a
 node that was down during the rotation. Only the daemon remembers anything.
+
+The secrets must not reach the disk or a backup, because their files may be encrypted or on a tmpfs.
+They are kept in the runtime directory, which survives a restart of the daemon but not a reboot.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
+import stat
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
@@ -18,7 +23,10 @@ from failoverd.config.policy import merge_sections, node_settings, password_file
 from failoverd.config.section import Ssh
 from failoverd.durable_file import write_file
 
-FILE_NAME = "accepted-secrets.json"
+
+def accepted_file(control_socket: Path) -> Path:
+    """Name the file after the daemon's socket, because several daemons may share a directory."""
+    return control_socket.with_name(f"{control_socket.name}.secrets")
 
 
 def ssh_login(host: str, ssh: Ssh) -> str:
@@ -46,10 +54,20 @@ class AcceptedSecrets:
         self._refused: dict[str, str] = {}
         self._saving = threading.Lock()
 
-    def keep_in(self, state_dir: Path, warn: Callable[[str], object]) -> None:
-        """Load what an earlier process stored in the directory, and store changes there."""
-        self._file, self._warn = state_dir / FILE_NAME, warn
-        self._accepted = self._saved = read_accepted(state_dir)
+    def keep_in(self, file: Path, warn: Callable[[str], object]) -> None:
+        """Load what an earlier process stored in the file, and store changes there.
+
+        Nothing is remembered in a directory such as /tmp, where others could plant the file.
+        """
+        with contextlib.suppress(OSError):  # The daemon creates a missing directory.
+            if file.parent.stat().st_mode & (stat.S_IWGRP | stat.S_IWOTH):
+                warn(
+                    f"others can write to {file.parent}, so a replaced secret takes effect at once;"
+                    " set daemon.control_socket to a path in a private directory"
+                )
+                return
+        self._file, self._warn = file, warn
+        self._accepted = self._saved = read_accepted(file)
 
     def get(self, login: str) -> str | None:
         return self._accepted.get(login)
@@ -105,10 +123,10 @@ def read_text(file: Path) -> str:
         return ""
 
 
-def read_accepted(state_dir: Path, read: Callable[[Path], str] = read_text) -> dict[str, str]:
+def read_accepted(file: Path, read: Callable[[Path], str] = read_text) -> dict[str, str]:
     """Return the secrets that a daemon has stored, or nothing if they cannot be read."""
     try:
-        stored = json.loads(read(state_dir / FILE_NAME))
+        stored = json.loads(read(file))
     except ValueError:
         return {}
     entries = stored.items() if isinstance(stored, dict) else ()
@@ -125,10 +143,10 @@ class ReplacedSecret:
 
 
 def replaced_secrets(
-    name: str, cluster: Cluster, state_dir: Path, read: Callable[[Path], str] = read_text
+    name: str, cluster: Cluster, stored_in: Path, read: Callable[[Path], str] = read_text
 ) -> Iterator[ReplacedSecret]:
     """Compare the cluster's secret files with what the daemon has stored. That needs root."""
-    accepted = read_accepted(state_dir, read)
+    accepted = read_accepted(stored_in, read)
     for login, file, where in _logins(name, cluster):
         if file is not None and login in accepted:
             text = read(file)  # A key is the whole file, and a password its first line.

@@ -17,7 +17,7 @@ from aiohttp import web
 from failoverd import clock
 from failoverd.api.commands import serve_control, tcp_application
 from failoverd.api.server import limited, listen, runner_of
-from failoverd.config.accepted_secrets import ACCEPTED
+from failoverd.config.accepted_secrets import ACCEPTED, accepted_file
 from failoverd.config.daemon_section import Daemon
 from failoverd.config.document import ConfigurationErrors
 from failoverd.config.files import server_tls
@@ -81,7 +81,7 @@ def run(path: Path) -> int:
     for file in journal.older_files():
         log.logger().info(f"an old journal is kept in {file}; delete it when no longer needed")
     RESOLVER.keep_in(journal.directory / "addresses.json", log.logger().warning)
-    ACCEPTED.keep_in(journal.directory, log.logger().warning)
+    ACCEPTED.keep_in(accepted_file(configuration.daemon.control_socket), log.logger().warning)
     try:
         clusters = Clusters(configuration, path, journal, Metrics())
         gc.freeze()  # Objects created at startup are permanent, so collections can skip them.

@@ -13,6 +13,7 @@ from pathlib import Path
 import click
 
 from failoverd.changes import add_detail
+from failoverd.config.accepted_secrets import accepted_file
 from failoverd.config.models import Cluster
 from failoverd.config.policy import USUAL_PASSWORD_FILE
 from failoverd.core.facts.keeper import KEEPER
@@ -1005,9 +1006,10 @@ def _new_credentials(
     secrets: Secrets,
 ) -> tuple[Rotation, Replacement]:
     """Return which secrets of this host, and of lost monitors, are replaced. Raises SetupError."""
-    state_dir, cluster = load_text(draft.text).daemon.state_dir, with_found(draft.cluster, servers)
+    stored_in = accepted_file(load_text(draft.text).daemon.control_socket)
+    cluster = with_found(draft.cluster, servers)
     is_running = draft.exists and link.status() is not None
-    daemon = OwnDaemon(link, record.local, state_dir, draft.name, cluster, is_running)
+    daemon = OwnDaemon(link, record.local, stored_in, draft.name, cluster, is_running)
     hosts = in_parallel(installed_on, servers)
     roles = _roles_to_change(wanted, daemon, hosts, secrets)
     rotation = plan_rotation(daemon, hosts, record, secrets, roles)

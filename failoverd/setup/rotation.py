@@ -48,7 +48,7 @@ class OwnDaemon:
 
     link: DaemonLink
     local: Shell
-    state_dir: Path
+    accepted_file: Path
     name: str
     cluster: Cluster
     is_running: bool
@@ -65,7 +65,7 @@ class OwnDaemon:
 
     def still_on_earlier(self, file: Path | None) -> set[str]:
         """Return where the daemon last used another secret than the one in this file."""
-        replaced = replaced_secrets(self.name, self.cluster, self.state_dir, self.read)
+        replaced = replaced_secrets(self.name, self.cluster, self.accepted_file, self.read)
         return {secret.where for secret in replaced if secret.file == file}
 
     def await_new_key(self, node: str) -> None:
@@ -169,7 +169,7 @@ def earlier_keys(
     entries = (e for e in record.on_host_of(member.name) if e.kind == Kind.AUTHORIZED_KEY)
     own = {_blob(entry.arguments["key"]) for entry in entries}
     settings = node_settings(daemon.cluster, member.name)
-    accepted = read_accepted(daemon.state_dir, daemon.read)
+    accepted = read_accepted(daemon.accepted_file, daemon.read)
     if used := accepted.get(ssh_login(settings.host, settings.ssh)):
         with contextlib.suppress(ValueError):
             own.add(_blob(asyncssh.import_private_key(used).export_public_key().decode()))

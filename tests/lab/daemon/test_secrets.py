@@ -67,11 +67,11 @@ def arguments(lab):
 
 
 def files_for_people(lab):
-    """Return all files in the state directory except the daemon's own, which only it can read."""
+    """Return all files in the state directory except the journal, which is the daemon's own."""
     return {
         str(file.relative_to(lab.monitor.state)): file.read_text(errors="replace")
         for file in lab.monitor.state.rglob("*")
-        if file.is_file() and not file.name.startswith(("journal.sqlite3", "accepted-secrets.json"))
+        if file.is_file() and not file.name.startswith("journal.sqlite3")
     }
 
 
@@ -115,7 +115,7 @@ def test_no_secret_is_in_any_output(lab):
     kinds = [json.loads(line)["kind"] for line in outputs["told"].splitlines() if line]
     assert kinds[:2] == ["begun", "succeeded"]
     assert len(outputs["/"]) > 1000
-    assert (lab.monitor.state / "accepted-secrets.json").stat().st_mode & 0o077 == 0
+    assert (lab.monitor.directory / "run/control.sock.secrets").stat().st_mode & 0o077 == 0
     assert f"main-{NUMBER}.md" in "".join(outputs)
     assert found_in(wanted, outputs) == []
     assert found_in(wanted, {"a leak": f"password={MONITOR_PASSWORD}"}) != []

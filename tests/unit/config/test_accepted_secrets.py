@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from failoverd.config.accepted_secrets import (
-    FILE_NAME,
     AcceptedSecrets,
     ReplacedSecret,
+    accepted_file,
     read_accepted,
     replaced_secrets,
     replication_login,
@@ -18,9 +18,13 @@ from failoverd.config.models import Cluster, Sql
 from tests.support.waiting import wait_until
 
 
+def file_in(directory):
+    return accepted_file(directory / "control.sock")
+
+
 def kept_in(directory, warnings=None):
     secrets = AcceptedSecrets()
-    secrets.keep_in(directory, ([] if warnings is None else warnings).append)
+    secrets.keep_in(file_in(directory), ([] if warnings is None else warnings).append)
     return secrets
 
 
@@ -28,7 +32,7 @@ def store(directory, accepted):
     secrets = kept_in(directory)
     for login, secret in accepted.items():
         secrets.note_accepted(login, secret)
-    wait_until(lambda: read_accepted(directory) == accepted, 10, "the secrets are stored")
+    wait_until(lambda: read_accepted(file_in(directory)) == accepted, 10, "they are stored")
 
 
 def test_new_secret_is_tried_first_until_it_is_refused(tmp_path):
@@ -49,15 +53,24 @@ def test_new_secret_is_tried_first_until_it_is_refused(tmp_path):
 
 def test_stored_secret_is_private_and_stands_in_for_an_unreadable_file(tmp_path):
     store(tmp_path, {"pg1": "earlier"})
-    assert (tmp_path / FILE_NAME).stat().st_mode & 0o777 == 0o600
+    assert file_in(tmp_path).stat().st_mode & 0o777 == 0o600
     assert kept_in(tmp_path).candidates("pg1", None) == ["earlier"]
     assert kept_in(tmp_path).candidates("pg2", None) == []
 
 
 @pytest.mark.parametrize("text", ["", "{", "[]", '{"pg1": 1}'])
 def test_damaged_file_counts_as_empty(tmp_path, text):
-    (tmp_path / FILE_NAME).write_text(text)
+    file_in(tmp_path).write_text(text)
     assert kept_in(tmp_path).candidates("pg1", "replaced") == ["replaced"]
+
+
+def test_directory_that_others_can_write_to_is_neither_read_nor_written(tmp_path):
+    store(tmp_path, {"pg1": "planted"})
+    tmp_path.chmod(0o1777)
+    warnings = []
+    secrets = kept_in(tmp_path, warnings)
+    secrets.note_accepted("pg2", "earlier")
+    assert (secrets.get("pg1"), secrets.get("pg2"), len(warnings)) == (None, None, 1)
 
 
 def test_password_from_another_source_and_other_processes_store_nothing(tmp_path):
@@ -82,7 +95,7 @@ def test_replaced_files_are_found_for_each_node_that_has_the_earlier_secret(tmp_
         ssh_login("a", cluster.ssh): "old\nkey\n", ssh_login("b", cluster.ssh): "new\nkey\n",
         replication_login("main", cluster.replication): "deleted",
     })  # fmt: skip
-    assert set(replaced_secrets("main", cluster, tmp_path)) == {
+    assert set(replaced_secrets("main", cluster, file_in(tmp_path))) == {
         ReplacedSecret(replication, ""),
         ReplacedSecret(key, "pg1"),
         ReplacedSecret(password, "pg2"),

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from failoverd.config.accepted_secrets import FILE_NAME, sql_login
+from failoverd.config.accepted_secrets import sql_login
 from failoverd.config.grants import verifier
 from failoverd.setup import steps
 from failoverd.setup.hosts import SetupError, Shell
@@ -45,8 +45,9 @@ def own_daemon(folder, link=None, *, accepted=None):
     cluster = cluster_of(configuration_text(pair(), str(folder), "main", observe=False))
     (folder / "password").write_text(f"{SECRETS.password}\n")
     login = sql_login(cluster.nodes["pg1"].host, 5432, cluster.sql)
-    (folder / FILE_NAME).write_text(json.dumps({login: accepted or SECRETS.password}))
-    return OwnDaemon(link or RunningDaemon(), Shell(""), folder, "main", cluster, is_running=True)
+    file = folder / "accepted"
+    file.write_text(json.dumps({login: accepted or SECRETS.password}))
+    return OwnDaemon(link or RunningDaemon(), Shell(""), file, "main", cluster, is_running=True)
 
 
 def with_keys(member, *keys):
