@@ -175,6 +175,17 @@ def test_managed_commits_that_became_asynchronous_are_not_well():
     assert "Commits are asynchronous." in verdict(cluster.sees(healthy(), streaming()))
 
 
+def test_new_managed_setting_is_not_well_until_the_standby_has_the_earlier_commits():
+    def synchronous(flushed):
+        return healthy(sync="pg2", senders=(sender(PG2, "sync", flushed),))
+
+    cluster = pair(MANAGED).sees(healthy(), streaming())
+    cluster.sees(synchronous(HERE - 4096), streaming(4096))
+    assert "Synchronous replication is not in force." in verdict(cluster)
+    cluster.sees(synchronous(HERE), streaming()).sees(synchronous(HERE), streaming())
+    assert "All is well" in verdict(cluster)
+
+
 @pytest.mark.parametrize(("xids", "hang"), [([7] * 5, True), ([7, 8, 9, 10, 11], False)])
 def test_commits_hang_if_the_same_one_keeps_waiting_for_a_connected_standby(xids, hang):
     cluster, senders = pair(), (sender(PG2, "sync"),)

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from failoverd.core.facts.cluster import Evidence, ProofKind, RungTried
 from failoverd.core.failover.power_off import settle_power_off
 from failoverd.core.state.effects import Fence, Restart
@@ -10,6 +12,7 @@ from failoverd.core.state.results import EffectFailed, Fenced
 from failoverd.core.state.states import Blocked, Salvaging
 from tests.support.builders import HERE, PAIR, PG1, PG2, hung, proof
 from tests.support.unattended import (
+    UNATTENDED,
     detached_standby,
     down_primary,
     down_standby,
@@ -31,6 +34,21 @@ def test_failover_is_refused_before_the_fence_if_the_agents_timeout_would_lose_t
     cluster = writing(MB).loses_primary_host()
     assert isinstance(cluster.state, Blocked)
     assert cluster.state.returns_to is None
+
+
+@pytest.mark.parametrize(("max_unseen_writes_s", "is_skipped"), [(10.0, True), (30.0, False)])
+def test_agent_with_the_default_timeout_needs_the_limit_that_the_manual_advises(
+    max_unseen_writes_s, is_skipped
+):
+    policy = replace(
+        UNATTENDED,
+        fences_without_host=True,
+        power_off_s=WITH_AGENT.power_off_s,
+        max_unseen_writes_s=max_unseen_writes_s,
+    )
+    (fence,) = healthy_cluster(policy).loses_primary_host().asked(Fence)
+    assert ("max_unseen_writes" in fence.keep_power_on) is is_skipped
+    assert bool(fence.keep_power_on) is is_skipped
 
 
 def test_reachable_host_is_stopped_but_not_powered_off_if_its_disk_is_needed():
