@@ -219,8 +219,8 @@ class Daemon(Section):
     ssh_connections: Annotated[int, Field(ge=1, le=100_000)] = 400
     """Maximum number of idle SSH connections kept open, across all clusters."""
     site: Name | None = None
-    """The site of this daemon and its keepers. It may be one without nodes (docs/sites.md)."""
+    """The site in which this daemon and its keepers run. It need not have nodes (docs/sites.md)."""
     log: Log = Log()
     leadership: Leadership = Leadership()
     notify: list[Notify] = []
-    """Targets that are notified of events that need an operator (docs/monitoring.md)."""
+    """Targets that are notified of failovers and problems (docs/monitoring.md#notifications)."""

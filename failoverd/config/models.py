@@ -61,8 +61,8 @@ Manager = Literal["patroni", "repmgrd", "pg_autoctl", "pacemakerd", "stolon-keep
 class Postgres(Section):
     """How PostgreSQL is installed.
 
-    If `bin_dir` or `data_dir` is omitted, omitted paths and the service are detected from the
-    running server.
+    If you omit `bin_dir` or `data_dir`, failoverd detects from the running server whichever of the
+    paths, the port and the service you have omitted.
     """
 
     port: Port = 5432
@@ -101,10 +101,10 @@ class Postgres(Section):
     Allowed values are patroni, repmgrd, pg_autoctl, pacemakerd and stolon-keeper.
     """
     host_state_dir: MaybePath = ""
-    """Directory on the database host for the epoch, the start gate's state, record and lease.
+    """Directory on the database host for failoverd's state, such as that of the start gate.
 
-    If empty, it is ~/.failoverd of the user that runs the host program. The start gate looks in
-    the home of the data directory's owner.
+    If empty, it is ~/.failoverd of the user that runs failoverd's commands there. Set it if that
+    user does not own the data directory, because the start gate looks in the owner's home.
     """
 
 
@@ -140,8 +140,8 @@ class Detection(Section):
     fresh_interval: Span = duration("1s")
     """How often a new connection is tested in addition to the persistent session.
 
-    A standby is tested no more often than its host is probed. When a failure is suspected, every
-    round tests one. On an idle server, most tests end at the password prompt.
+    A standby is tested at most as often as its host is probed over SSH. While a failure is
+    suspected, every round of probes tests a new connection (docs/detection.md#probes).
     """
     timeout: Span = duration("1s")
     """Timeout for each probe."""
@@ -162,7 +162,7 @@ class Detection(Section):
     That sends a notification and logs an error. `FailoverdPrimarySuspect` does not depend on it.
     """
     recovery_limit: Duration = duration("5min")
-    """How long the primary may spend in its own crash recovery, or in a shutdown."""
+    """How long the primary may spend in crash recovery or a shutdown before it counts as failed."""
     half_hung_after: Duration = duration("30s")
     """How long new connections must hang before `failover.on_half_hung` applies."""
 
@@ -202,7 +202,7 @@ class Failover(Section):
     on_crash: Annotated[OnCrash, Field(strict=False)] = OnCrash.FAILOVER
     """Whether to try `failover` or `restart` first if the primary has crashed."""
     across_sites: Literal["manual", "automatic"] = "manual"
-    """Whether a standby in another site takes over only on command, or also automatically."""
+    """Whether a failover to another site is `manual`, on your command only, or `automatic`."""
     salvage: bool = True
     """Copy missing WAL from the old primary's disk to the standby before promoting it."""
     salvage_rate: Size = size("0")
@@ -278,7 +278,7 @@ class DeadMan(Section):
     It is stopped within another 3 s. The range is 3s to 30s.
     """
     standbys: Annotated[list[NameOfNode], Field(min_length=1)] | None = None
-    """Standbys that may vouch for the primary. Defaults to all reachable standbys."""
+    """The standbys whose contact keeps the primary running. Defaults to all reachable standbys."""
 
     @field_validator("ttl")
     @classmethod
@@ -384,7 +384,8 @@ class Limits(Section):
     slots: Span = duration("30s")
     """Timeout for copying logical slots with their WAL. A slot that takes longer is lost.
 
-    It also limits the WAL that the standby may have to replay after its restart, at 40 MB/s.
+    The copy restarts the standby, so the WAL that it must then replay has to fit in this time too,
+    at an assumed 40 MB/s.
     """
     redirect: Span = duration("10s")
     """Timeout for redirecting applications. Late targets are retried in the background."""
@@ -606,7 +607,10 @@ class Cluster(Section):
     The keeper counts as one. With `managed`, the number is lower while fewer are caught up.
     """
     synchronous_from: Literal["any", "other_site"] = "any"
-    """With `synchronous: managed` or `strict`, whether commits must reach another site."""
+    """With `synchronous: managed` or `strict`, which standbys may acknowledge a commit.
+
+    The values are `any`, and `other_site` for those outside the primary's site (docs/sites.md).
+    """
     logical_slots: Literal["report", "keep"] = "report"
     """Whether to `report` what logical slots would survive, or also `keep` them.
 
@@ -619,7 +623,8 @@ class Cluster(Section):
     rejoin: Annotated[RejoinChoice, Field(strict=False)] = RejoinChoice.AUTO
     """How an old primary or a diverged standby rejoins the cluster.
 
-    The values are `auto` and `manual` (`failoverd rejoin NODE`). Both require `replication`.
+    With `auto`, it rejoins by itself. With `manual`, it waits for `failoverd rejoin NODE`. Both
+    need the `replication` section.
     """
     rejoin_delay: Duration = duration("60s")
     """How long an old primary stays stopped for inspection before it rejoins.

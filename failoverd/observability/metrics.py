@@ -696,7 +696,7 @@ METRICS = (
     ),
     Metric(
         "failoverd_paused", "gauge", (),
-        "1 while paused.",
+        "1 while failovers are paused.",
         lambda cluster: _single(cluster.machine.paused_by is not None),
     ),
     Metric(
@@ -840,7 +840,7 @@ METRICS = (
     ),
     Metric(
         "failoverd_probe_failures_total", "counter", ("node", "kind", "outcome"),
-        "Failed probes.",
+        "Failed probes, by the kinds of `failoverd_probe_duration_seconds` and by how they failed.",
         lambda cluster: _counted(cluster.failed_looks, cluster.policy.nodes, LOOKS, _FAILED),
     ),
     Metric(

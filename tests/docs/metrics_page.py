@@ -8,8 +8,11 @@ from tests.docs.configuration_page import linked
 HEAD = """\
 # Metrics
 
-Served to Prometheus at `GET /metrics`; [monitoring](monitoring.md) has alerts and a dashboard.
-Counters reset at each start unless noted otherwise. To fetch only some metrics, name each one:
+The daemon serves these metrics at `GET /metrics`. [Monitoring](monitoring.md) describes the alert
+rules and the dashboard that use them. A *poll* is one round of probes of all nodes.
+
+Counters start at zero whenever the daemon starts, unless the table says otherwise. To fetch only
+some metrics, name each one, as in
 `/metrics?name[]=failoverd_ready`.
 
 | name | type | labels | meaning |

@@ -95,19 +95,21 @@ def readiness() -> str:
     return f"""\
 # Would a failover work now?
 
-`failoverd check` answers this and prints a fix for each problem. It changes nothing, works with or
-without a daemon, and exits with 1 if a check fails. The daemon runs the same checks every five
-minutes and right after a role change, but never during a failover; the result is `failoverd_ready`.
-It repeats them every 45 s while one fails, and for 15 minutes after a warning has degraded the
-verdict. A failure on a standby is only a warning if another
-standby could take over.
-`?` means that the result is unknown because something else failed first.
-[Rehearsals](rehearsals.md), and steps that grow with the number of relations, run hourly.
+`failoverd check` answers this question, and prints a fix for each problem. It changes nothing,
+works with or without a daemon, and exits with 1 if a check fails. A failure on a standby counts
+only as a warning if another standby could take over. `?` means that a result is unknown, because
+something else failed first.
 
-A check that times out never passes. It warns, and shows its last completed result with its age. A
-failure stays a failure. A stop, restart, reload or role change discards the result. The verdict is
-degraded if a rehearsal, a comparison, or the test of a host's programs, disks or configuration has
-no result from the last two hours (`overdue` in JSON).
+The daemon runs the same checks every five minutes and right after a change of roles, but never
+during a failover. It publishes the result as the metric `failoverd_ready`. So that it notices a
+repair soon, it repeats the checks every 45 s while one fails, and for 15 minutes after a warning
+has degraded [the verdict](monitoring.md#the-verdict). It runs the [rehearsals](rehearsals.md) only
+once an hour, like the steps whose cost grows with the number of tables and indexes.
+
+A check that times out never passes. It shows its last completed result and that result's age, as a
+failure if it was one, and otherwise as a warning. A stop, restart, reload or change of roles
+discards that result. The verdict is degraded if a rehearsal, a comparison of the nodes, or the test
+of a host's programs, disks or configuration has not completed for two hours (`overdue` in JSON).
 
 | check | passes if |
 |---|---|
@@ -121,24 +123,26 @@ such as a restart, a dropped connection or a failover, would turn into an outage
 backup or a node that stays out of the cluster. `status` then shows the fault and its fix (`hazard`
 in JSON). A standby's failure that is only a warning degrades the verdict too.
 
-After a repair, `failoverd check` clears the verdict at once. Otherwise that takes up to two
-minutes, or six for a difference or a fencing method. A node in maintenance does not count, nor does
-a fault that matters only to a primary on a node with `priority: never`. To accept a check's
-warnings, add `warning:CHECK` to [`accept_differences`](differences.md#accepting-a-difference).
+After a repair, run `failoverd check`, which updates the verdict at once. Otherwise the daemon
+notices the repair within two minutes, or within six for a difference between nodes or a fencing
+method. A warning does not count on a node in maintenance. On a node with `priority: never`, it does
+not count if it would matter only to a primary. To accept a check's warnings, add `warning:CHECK` to
+[`accept_differences`](differences.md#accepting-a-difference).
 
-"By the polls" means that the verdict has a problem of its own for that fault. A check that is not
-listed has no warning of its own.
+In this table, pg2 stands for any node. "By the polls" means that the fault degrades the verdict
+even without the check, because the regular probes see it. A check that is not listed has no
+warning of its own.
 
-| check | degrades | the fault, or why all is well despite it |
+| check | degrades | the fault and, if it does not degrade the verdict, why not |
 |---|---|---|
 {warnings()}
 
 ## The longest outage
 
 `failoverd check --all` shows the worst-case outage for each kind of fault. It adds up the
-configured timeouts and the time to copy (at 10 MB/s) and replay (at 30 MB/s) the WAL that is
-outstanding now. The check `rto` fails if the total exceeds `failover.rto`.
-[Measured](performance.md) outages are shorter.
+configured timeouts and the time to copy (at 10 MB/s) and replay (at 30 MB/s) the WAL that the
+standby lacks now. The check `rto` fails if the total exceeds `failover.rto`. The
+[measured outages](performance.md) are much shorter, because a step rarely runs until its timeout.
 
 | fault | what happens |
 |---|---|
@@ -151,6 +155,9 @@ outstanding now. The check `rto` fails if the total exceeds `failover.rto`.
 {settings}
 
 ## Every action and its rehearsal
+
+This table says how failoverd [tries each of its actions](rehearsals.md) in advance, and which
+checks report the result.
 
 {rehearsals()}
 """

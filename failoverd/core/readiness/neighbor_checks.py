@@ -28,17 +28,20 @@ from failoverd.core.readiness.survey import (
 RESTARTED_BY_UPGRADE = hazard(
     "needrestart", "A package upgrade would restart PostgreSQL on {node}."
 )
-UNREAD_NEEDRESTART = caution("needrestart", "A configuration that cannot be read may be right.")
+UNREAD_NEEDRESTART = caution(
+    "needrestart", "needrestart's configuration cannot be read, so it may well be right."
+)
 UNSEEN_BY_BALANCER = hazard(
     "responder", "Health checks do not reach the responder on {node}.", as_primary=True
 )
 UNCERTAIN_RESPONDER = caution(
     "responder",
-    "If no responder can be reached, the firewalls may admit only the load balancers. A late answer"
-    " follows the load.",
+    "If failoverd reaches no responder at all, the firewalls may admit only the load balancers."
+    " A late answer may be due to the load.",
 )
 RESPONDER_LACKS_UPSTREAM = caution(
-    "responder", "Only some checks for read pools need the login to the upstream."
+    "responder",
+    "A standby's responder cannot log in to its upstream, which only some checks for reads need.",
 )
 _ANSWERS = frozenset({ResponderReply.ANSWERED, ResponderReply.NO_UPSTREAM})
 NETWORKD_REMOVES_ADDRESS = hazard(
