@@ -243,6 +243,11 @@ class EffectContext:
     presumed_lost: frozenset[NodeName] = frozenset()
     """The nodes whose hosts a redirect waits for only briefly."""
 
+    def authority(self, epoch: Epoch) -> dict[str, str]:
+        """Return the arguments by which a host orders an action among those of all daemons."""
+        claim = {"claim": "yes"} if not epoch and self.memory.claims_epoch_zero else {}
+        return {"owner": self.owner, "epoch": str(epoch), **claim}
+
     def just_seen(self, node: NodeName) -> HostFacts | None:
         """Return what the latest probe found on a node's host, or None unless it is very recent.
 
@@ -406,8 +411,7 @@ class Attempt:
         They hold the failover's number (epoch) and the time at which the action expires.
         """
         return {
-            "owner": self.context.owner,
-            "epoch": str(self.epoch),
+            **self.context.authority(self.epoch),
             "incident": str(self.epoch),
             "boot_id": clock.boot_id,
             "expires": str(int((clock.uptime_s + ACT_LIFETIME_S) * 100)),
@@ -588,8 +592,7 @@ class RedirectAttempt:
             ) from None
         return {
             "system_identifier": self.context.memory.system_identifier or "",
-            "owner": self.context.owner,
-            "epoch": str(epoch),
+            **self.context.authority(epoch),
             "boot_id": probe.field("boot_id"),
             "expires": expires,
         }

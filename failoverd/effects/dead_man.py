@@ -42,6 +42,9 @@ async def arm(effect: ArmDeadMan, context: EffectContext) -> DeadManArmed:
     attempt = Attempt(context, effect.node, "not_armed", effect.epoch)
     asked_at = context.boottime()
     facts = await attempt.look()
+    if not effect.epoch and facts.is_epoch_owned is None:
+        # That host would let another daemon renew this switch.
+        raise attempt.not_done("the host program has been replaced by an older one")
     if facts.recorded_timeline is None:  # An older host program polls the standbys by name.
         names = sorted({context.memory.name_on_primary(name) for name in effect.standbys})
         arguments = {"standbys": "\n".join(names)}

@@ -132,7 +132,7 @@ async def _unguard(attempt: Attempt, limit_s: float, **extra: str) -> str:
         )
     # Our standby.signal is marked with the number of the failover that wrote it, which may be lower
     # than the current number.
-    incident = str(facts.guard_epoch or attempt.epoch)
+    incident = str(attempt.epoch if facts.guard_epoch is None else facts.guard_epoch)
     attempt.done(await attempt.act("unguard", facts, limit_s, incident=incident, **extra))
     return f"{attempt.name} can start as a primary again"
 

@@ -81,13 +81,14 @@ read_epoch_in() {
 }
 
 # take_epoch [COMMAND]: refuse an older epoch, or an older term of the same epoch. Store a newer one
-# durably outside the data directory. COMMAND runs concurrently with the disk write.
+# durably outside the data directory. COMMAND runs concurrently with the disk write. Any daemon may
+# use epoch 0, until one claims it.
 take_epoch() {
 	is_number "$FD_epoch" || finish "$EXIT_STALE_EPOCH" stale_epoch "internal error: the daemon's request has no incident number"
 	read_epoch
 	[ "$FD_epoch" -ge "$SEEN_EPOCH" ] ||
 		finish "$EXIT_STALE_EPOCH" stale_epoch "another failoverd has since acted on this host (incident $SEEN_EPOCH; this is incident $FD_epoch)"
-	if [ "$FD_epoch" -eq "$SEEN_EPOCH" ] && ! outranks "$FD_owner" "$SEEN_OWNER"; then
+	if [ "$FD_epoch" -eq "$SEEN_EPOCH" ] && ! claims_epoch && ! outranks "$FD_owner" "$SEEN_OWNER"; then
 		[ -z "$SEEN_OWNER" ] || [ "$SEEN_OWNER" = "$FD_owner" ] ||
 			finish "$EXIT_STALE_EPOCH" stale_epoch "another failoverd has already acted on this host in incident $FD_epoch"
 		"$@"
@@ -102,6 +103,8 @@ take_epoch() {
 	wait "$keeps" || replace_with_spare "$HOST_STATE/spares" "$EPOCH_FILE" "$FD_epoch $FD_owner$LINE_END" ||
 		cannot "$(unwritten "$EPOCH_FILE")"
 }
+
+claims_epoch() { [ "$FD_claim" = yes ] && [ -z "$SEEN_OWNER" ]; }
 
 # may_act [COMMAND]: exit unless the action is allowed. COMMAND is passed to take_epoch.
 may_act() {

@@ -51,6 +51,7 @@ NEWER_ARGUMENTS = frozenset(
         "again",
         "behind",
         "certificates",
+        "claim",
         "consumers",
         "copy_command",
         "copy_conninfo",

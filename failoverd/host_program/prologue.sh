@@ -22,7 +22,7 @@ unset PGHOST PGHOSTADDR PGPORT PGUSER PGDATABASE PGPASSWORD PGPASSFILE PGSERVICE
 : "${FD_verb=}" "${FD_nonce=}" "${FD_data_dir=}" "${FD_bin_dir=}" "${FD_port=}"
 : "${FD_system_identifier=}" "${FD_socket_dir=}" "${FD_superuser=postgres}" "${FD_become=}"
 : "${FD_service=}" "${FD_state_dir=}" "${FD_owner=}" "${FD_epoch=}" "${FD_incident=}" "${FD_boot_id=}"
-: "${FD_expires=}" "${FD_mode=}" "${FD_fast_seconds=5}" "${FD_host=}" "${FD_server_log=}" "${FD_since=}" "${FD_seconds=1}"
+: "${FD_claim=}" "${FD_expires=}" "${FD_mode=}" "${FD_fast_seconds=5}" "${FD_host=}" "${FD_server_log=}" "${FD_since=}" "${FD_seconds=1}"
 : "${FD_debian_cluster=}" "${FD_unrelated_managers=}" "${FD_start_command=}" "${FD_stop_command=}" "${FD_command_seconds=10}"
 : "${FD_immediate_seconds=2}" "${FD_start_seconds=60}"
 : "${FD_timeline=}" "${FD_start=}" "${FD_until=}"

@@ -22,6 +22,7 @@ facts() {
 		guard_incident "$GUARD_INCIDENT" epoch "$SEEN_EPOCH" recovering "$RECOVERING" other_manager "$OTHER_MANAGER" \
 		start_gate "$GATE_STATE" start_requested "$START_REQUESTED" unit_crashed "$UNIT_CRASHED" \
 		recorded_timeline "$RECORDED_TIMELINE"
+	if [ -n "$SEEN_OWNER" ]; then say epoch_owned yes; else say epoch_owned no; fi
 	[ ! -e "$DATA/recovery.signal" ] || say restoring yes
 	case $GUARD:$BOOT_ID in "ours:$GUARD_BOOT_ID"*) ;; ours:*) say guard_predates_boot yes ;; esac
 	! is_host_shutting_down || say shutting_down yes

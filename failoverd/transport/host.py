@@ -509,6 +509,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             guard=Guard(answer.field("guard")),
             guard_epoch=Epoch(int(guard_epoch)) if guard_epoch else None,
             epoch=Epoch(int(answer.field("epoch"))),
+            is_epoch_owned={"yes": True, "no": False}.get(answer.field("epoch_owned")),
             recovering=answer.field("recovering"),
             dead_man=answer.field("dead_man"),
             other_manager=answer.field("other_manager"),

@@ -323,6 +323,8 @@ class Memory:
     is_presumed: bool = stored(False, added=True)
     """Whether `primary` and `timeline` were only inferred (failover/presumed_primary.py)."""
     highest_epoch: Epoch = Epoch(0)
+    claims_epoch_zero: bool = stored(False, added=True)
+    """Whether this daemon's actions in epoch 0 make a host refuse those of other daemons."""
     calibrations: Mapping[NodeName, Calibration] = field(
         default_factory=dict[NodeName, Calibration]
     )

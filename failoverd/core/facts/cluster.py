@@ -490,6 +490,11 @@ class HostFacts:
     """Whether the server is a standby or was shut down, and is seen to have a restore_command."""
     outdated: frozenset[Derived] = stored(frozenset[Derived](), added=True)
     """What failoverd has derived there and must refresh. Only a routine probe looks for it."""
+    is_epoch_owned: bool | None = stored(None, added=True)
+    """Whether the host accepts `epoch` from one daemon only.
+
+    It is None if the host program is too old to let a daemon claim epoch 0.
+    """
 
     @property
     def log_quote(self) -> str:

@@ -37,7 +37,7 @@ from failoverd.core.state import results
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, StopMode
 from failoverd.core.state.events import DaemonStops, DeadManLost, Event, Observed, Replied
 from failoverd.core.state.jobs import Job
-from failoverd.core.state.machine import Machine, mode_of
+from failoverd.core.state.machine import Machine, mode_of, with_owned_epoch
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import (
     Blocked,
@@ -700,11 +700,12 @@ def _must_arm_again(machine: Machine, arming: Arming, dead_man: DeadManPolicy) -
         arming.armed_for, machine.primary_report.server
     )
     is_retry_due = not arming.retry_at and (arming.phase is Phase.LOST or bool(arming.refused))
+    has_failed = arming.phase is Phase.ASKED and arming.failed > 0
     return (
         (not arming.supervised and (not is_same_server or arming.phase is Phase.INHERITED))
         or arming.ttl_s != dead_man.ttl_s
         or (_is_gated(machine) and not arming.gated)
-        or (arming.phase is Phase.ASKED and arming.failed > 0 and arming.epoch < machine.epoch)
+        or (has_failed and arming.epoch < with_owned_epoch(machine).epoch)
         or is_retry_due
     )
 
@@ -729,10 +730,11 @@ def _request_arming(
 ) -> Machine:
     """Request that the dead-man switch be armed on the primary's host.
 
-    The request carries the current epoch, or a new one if there is none yet.
+    The watcher tells daemons apart only by the epoch of their renewals, so the epoch must be ours.
     """
+    machine = with_owned_epoch(machine)
     assert machine.memory.primary is not None
-    epoch = machine.epoch or machine.next_epoch
+    epoch = machine.epoch
     arming = Arming(machine.memory.primary, standbys, dead_man.ttl_s, epoch, Phase.ASKED, 0)
     arming = replace(
         arming,
@@ -740,7 +742,7 @@ def _request_arming(
         lease=_keeps_lease(machine),
         keeper_host=policy.keeper_host,
     )
-    return request_anew(replace(machine, epoch=epoch), arming)
+    return request_anew(machine, arming)
 
 
 def is_same_server_run(armed_for: ServerRun, server: ServerFacts | None) -> bool:

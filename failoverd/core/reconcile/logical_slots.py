@@ -24,7 +24,7 @@ from failoverd.core.reconcile.sync_standbys import note_progress
 from failoverd.core.state import results
 from failoverd.core.state.effects import MaintainSlots
 from failoverd.core.state.events import Replied
-from failoverd.core.state.machine import Machine, mode_of, with_epoch
+from failoverd.core.state.machine import Machine, mode_of, with_epoch, with_owned_epoch
 from failoverd.core.state.recovery import SlotChange
 from failoverd.text import listed
 
@@ -99,9 +99,9 @@ def _request_changes(machine: Machine, primary: ServerFacts, now: Now, policy: P
             machine = machine.with_unsafe_slots(node, ())
     if policy.keeps_slots and _has_failover_slots(machine):
         machine = note_progress(machine, primary, policy)
-        # Arming the dead-man switch would otherwise overtake a request with the epoch 0.
+        # Arming the dead-man switch would otherwise overtake a request, if it takes an epoch.
         if machine.can_choose_epoch:
-            machine = replace(machine, epoch=machine.epoch or machine.next_epoch)
+            machine = with_owned_epoch(machine)
     machine = with_epoch(machine)
     changes: dict[NodeName, SlotChange] = {}
     for node in policy.nodes:

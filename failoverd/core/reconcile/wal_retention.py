@@ -23,7 +23,7 @@ from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.nodes import is_calm, streams_on
 from failoverd.core.state.effects import RetainWal
 from failoverd.core.state.events import Replied
-from failoverd.core.state.machine import Machine, mode_of
+from failoverd.core.state.machine import Machine, mode_of, with_owned_epoch
 from failoverd.core.state.recovery import WalRetention
 from failoverd.core.state.results import EffectFailed
 
@@ -44,8 +44,8 @@ def update_wal_retention(machine: Machine, now: Now, policy: Policy) -> Machine:
     may_act = machine.can_choose_epoch and mode_of(machine, policy) is not Mode.OBSERVE
     if primary is None or not (is_settled and may_act):
         return machine
-    # Arming the dead-man switch would otherwise overtake a request with the epoch 0.
-    machine = replace(machine, epoch=machine.epoch or machine.next_epoch)
+    # Arming the dead-man switch would otherwise overtake a request, if it takes an epoch.
+    machine = with_owned_epoch(machine)
     retention: dict[NodeName, WalRetention] = {}
     for node, settings in policy.nodes.items():
         server = machine.view.server(node)

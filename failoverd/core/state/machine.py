@@ -321,12 +321,17 @@ class Machine:
         return self.hold is not None and not self.hold.is_adopted
 
     @property
+    def has_epoch(self) -> bool:
+        """Return whether `epoch` is this daemon's own, rather than the 0 that any may use."""
+        return bool(self.epoch) or self.memory.claims_epoch_zero
+
+    @property
     def can_choose_epoch(self) -> bool:
         """Return whether the journal has an epoch, or the primary's host has reported its own.
 
         A guess may be a number that an earlier journal has used, which the hosts would refuse.
         """
-        return bool(self.epoch or self.primary_report.host.facts)
+        return self.has_epoch or self.primary_report.host.facts is not None
 
     @property
     def next_epoch(self) -> Epoch:
@@ -992,6 +997,7 @@ def adopt_primary(machine: Machine, name: NodeName, since: Instant) -> Machine:
         previous = Memory(
             system_identifier=server.system_identifier,
             highest_epoch=previous.highest_epoch,
+            claims_epoch_zero=previous.claims_epoch_zero,
             other_managers=previous.other_managers,
         )
         if machine.is_upgrading:
@@ -1059,8 +1065,32 @@ def with_epoch(machine: Machine) -> Machine:
     The new number is higher than any that the hosts have seen, because a host refuses actions that
     carry a lower number than its own.
     """
-    is_behind = not machine.epoch and machine.memory.highest_epoch
+    if machine.has_epoch:
+        return machine
+    is_behind = machine.memory.highest_epoch or True in _epoch_ownership(machine)
     return replace(machine, epoch=machine.next_epoch) if is_behind else machine
+
+
+def with_owned_epoch(machine: Machine) -> Machine:
+    """Set an epoch that the hosts accept from no other daemon.
+
+    A new cluster claims epoch 0, so that its first failover is incident 1. An older host program
+    cannot store that claim, so the daemon then takes epoch 1.
+    """
+    machine = with_epoch(machine)
+    if machine.epoch:
+        return machine
+    if None in _epoch_ownership(machine):
+        return replace(machine, epoch=machine.next_epoch)
+    if machine.has_epoch:
+        return machine
+    return replace(machine, memory=replace(machine.memory, claims_epoch_zero=True))
+
+
+def _epoch_ownership(machine: Machine) -> set[bool | None]:
+    """Return the values of `is_epoch_owned` among the hosts that have answered."""
+    hosts = (report.host.facts for report in machine.view.nodes.values())
+    return {facts.is_epoch_owned for facts in hosts if facts is not None}
 
 
 def _with_hosts_epoch(machine: Machine) -> Machine:
@@ -1069,7 +1099,7 @@ def _with_hosts_epoch(machine: Machine) -> Machine:
     This is repeated only when a host first answers, or two daemons would keep taking
     the cluster from each other.
     """
-    is_behind = 0 < machine.epoch < machine.memory.highest_epoch
+    is_behind = machine.has_epoch and machine.epoch < machine.memory.highest_epoch
     return replace(machine, epoch=machine.next_epoch) if is_behind else machine
 
 

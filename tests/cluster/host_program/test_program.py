@@ -303,6 +303,21 @@ async def test_same_epoch_from_another_daemon_is_refused(primary):
     assert (await client.act("guard", epoch="10", owner="other")).done
 
 
+async def test_epoch_zero_is_shared_until_a_daemon_claims_it(primary):
+    client = host_client(primary)
+    for owner in ("one", "other"):
+        assert (await client.act("unguard", epoch="0", owner=owner)).done
+    assert (await client.facts()).is_epoch_owned is False
+    for owner in ("one", "one.7"):
+        assert (await client.act("unguard", epoch="0", owner=owner, claim="yes")).done
+    facts = await client.facts()
+    assert (facts.epoch, facts.is_epoch_owned) == (0, True)
+    for owner, claim in (("other", "yes"), ("other", ""), ("one", "yes")):
+        refused = await client.act("unguard", epoch="0", owner=owner, claim=claim)
+        assert (refused.exit_status, refused.field("verdict")) == (14, "stale_epoch"), owner
+    assert (await client.act("unguard", epoch="1", owner="other")).done
+
+
 @pytest.mark.long
 async def test_next_leader_may_continue_with_the_same_epoch(primary):
     client = host_client(primary)

@@ -16,8 +16,8 @@ from tests.lab.harness.server import START_LOG, DatabaseHost
 RATE = 100
 """Commits per second. A client without a limit takes much of a core from the other labs."""
 FAILED_OVER_S = 30
-FIRST_FAILOVER = 2
-"""The epoch and incident number of the first failover. Arming the dead-man switch takes 1."""
+FIRST_FAILOVER = 1
+"""The epoch and incident number of the first failover."""
 SCHEDULING_S = 0.5
 """How much later than the application the daemon may see an event on a busy machine."""
 

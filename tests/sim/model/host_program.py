@@ -99,6 +99,7 @@ def facts(world: World, host: Host, seen_at: float) -> HostFacts:
         guard_epoch=Epoch(marker[0]) if marker is not None else None,
         guard_predates_boot=server.guard is Guard.OURS and marker[2] < host.booted_at,
         epoch=Epoch(host.epoch),
+        is_epoch_owned=None if host.watcher is None else bool(host.owner),
         dead_man=switch_status(host),
         start_gate=host.gate,
         start_requested=host.start_requested,
@@ -180,7 +181,8 @@ def _may_act(world: World, host: Host, act: Act) -> Answer | None:
     seen = (Epoch(host.epoch), host.owner)
     if not admits(seen, (Epoch(act.epoch), act.owner)):
         return Answer(STALE_EPOCH, f"epoch {act.epoch} of {act.owner} comes after {seen}")
-    host.epoch, host.owner = act.epoch, act.owner
+    if act.epoch or host.owner or (act.claims and host.watcher is not None):
+        host.epoch, host.owner = act.epoch, act.owner
     world.happened("acts", act)
     return None
 

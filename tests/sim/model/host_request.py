@@ -32,6 +32,8 @@ class Act:
     system: str = ""
     owner: str = ""
     epoch: int = 0
+    claims: bool = False
+    """Whether the host must accept epoch 0 only from this owner from now on."""
     boot: str = ""
     expires: float = 0.0
     mode: str = ""
@@ -106,6 +108,7 @@ _ARGUMENTS: dict[str, tuple[str, Callable[[str], object]]] = {
     "system_identifier": ("system", str),
     "owner": ("owner", str),
     "epoch": ("epoch", int),
+    "claim": ("claims", bool),
     "incident": ("marker_epoch", int),
     "boot_id": ("boot", str),
     "expires": ("expires", _seconds),

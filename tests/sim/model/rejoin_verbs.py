@@ -116,7 +116,7 @@ def _rewind_or_copy(world: World, host: Host, state: RejoinState) -> Steps:
         return "cancel"
     if world.now >= deadline or not source.serving(world.now) or source.recovery:
         return "interrupted"
-    if (host.epoch, host.owner) != (act.epoch, act.owner):
+    if host.epoch != act.epoch or host.owner not in ("", act.owner):
         return "interrupted"
     if host.disk_full or server.may_commit():
         return "refused"

@@ -88,6 +88,52 @@ def test_new_journal_is_not_armed_with_an_epoch_that_the_lost_one_used():
     assert [ask.epoch for ask in daemon.asked(ArmDeadMan)] == [2]
 
 
+def sees_hosts(daemon, owned_on_primary, owned_on_standby, epoch=0):
+    def with_facts(node, is_owned):
+        def report(name, at):
+            plain = node(name, at)
+            facts = replace(plain.host.facts, epoch=Epoch(epoch), is_epoch_owned=is_owned)
+            return replace(plain, host=replace(plain.host, facts=facts))
+
+        return report
+
+    primary = with_facts(healthy(senders=(sender(PG2),)), owned_on_primary)
+    return daemon.sees(primary, with_facts(streaming(), owned_on_standby))
+
+
+def armed_in_epoch_zero():
+    daemon = sees_hosts(started_before_hosts_answer(0), False, False)
+    assert [ask.epoch for ask in daemon.asked(ArmDeadMan)] == [0]
+    return daemon
+
+
+def test_new_cluster_is_armed_in_epoch_zero_so_that_its_first_failover_is_incident_one():
+    daemon = armed_in_epoch_zero()
+    daemon.answered(ArmDeadMan, armed_by())
+    sees_hosts(daemon.restarted(), True, True)
+    assert daemon.machine.memory.claims_epoch_zero
+    assert daemon.machine.next_epoch == 1
+
+
+@pytest.mark.parametrize("owned", [(True, False), (False, True), (None, False), (False, None)])
+def test_epoch_zero_is_not_claimed_from_another_daemon_or_on_an_older_host_program(owned):
+    daemon = sees_hosts(started_before_hosts_answer(0), *owned)
+    assert [ask.epoch for ask in daemon.asked(ArmDeadMan)] == [1]
+
+
+def test_arming_leaves_epoch_zero_once_the_host_program_is_an_older_one():
+    daemon = armed_in_epoch_zero()
+    daemon.answered(ArmDeadMan, FAILED)
+    assert [ask.epoch for ask in sees_hosts(daemon, None, None).asked(ArmDeadMan)] == [1]
+
+
+def test_daemon_in_epoch_zero_overtakes_a_later_one_only_when_it_starts():
+    daemon = armed_in_epoch_zero()
+    daemon.answered(ArmDeadMan, replace(FAILED, reason=STALE_EPOCH))
+    assert sees_hosts(daemon, True, True, epoch=1).machine.epoch == 0
+    assert sees_hosts(daemon.restarted(), True, True, epoch=1).machine.epoch == 2
+
+
 def test_older_journal_is_armed_with_a_new_epoch_once_the_host_has_answered():
     daemon = started_before_hosts_answer(1)
     daemon.answered(ArmDeadMan, replace(FAILED, reason=STALE_EPOCH))
