@@ -200,8 +200,8 @@ def _manual_step(step: StepDone, old: str, new: str, records: TimedEntries) -> s
             risk = "" if loss and loss.nothing else f": it may have commits that {new} lacks"
             return (
                 f"Do not start {old} by hand or remove a `standby.signal` from it{risk}."
-                f" {_boot_warning(records, old)} `failoverd status` shows"
-                " whether it will rejoin by itself; to rejoin it now, run"
+                f" {_boot_warning(records, old)} By default, it rejoins by itself."
+                " If `failoverd status` says that it will not, run"
                 f" `failoverd rejoin {shell_word(old)}`."
             )
         case _:
