@@ -5,11 +5,11 @@ from __future__ import annotations
 import click
 
 QUESTION = """
-How do applications find the primary? With 2 or 3, automatic failover stays off for now.
+How do applications find the primary?
   1  Their connection strings list all nodes, with target_session_attrs=read-write
-  4  Through HAProxy or another load balancer with health checks, as with Patroni
-  2  failoverd must redirect PgBouncer, a virtual IP, DNS or another target
-  3  Not decided yet"""
+  2  failoverd must redirect PgBouncer, a virtual IP or DNS (no automatic failover yet)
+  3  Not decided (no automatic failover yet)
+  4  Through HAProxy or another load balancer with health checks, as with Patroni"""
 _ANSWERS = {"1": "direct", "2": "other", "3": "other", "4": "balancer"}
 """Scripts pipe these numbers, so their meaning must not change."""
 

@@ -420,7 +420,6 @@ def _set_up_servers(
             effect=[*_effect(draft, servers, pending), *_gate_cost(pending)],
             obsolete=templates.obsolete_rules(cluster, servers, replacement.addresses),
         )  # fmt: skip
-    plan.confirm = functools.partial(_confirm_addition, wanted)
     # The questions about automatic recovery and the keeper come last, so that scripts which pipe
     # answers to the earlier questions keep working.
     recovers = _should_recover(wanted, draft)
@@ -433,7 +432,11 @@ def _set_up_servers(
     )
     record.add_missing([(step, shells[step.node].called) for step in done])
     if pending:
+        # Whatever is new follows from a question that the operator has just answered with yes. If
+        # more questions follow, a script's answers would shift without the confirmation.
+        plan.confirm = confirm if draft.newcomers else wanted.say
         plan.propose(pending, shells, effect=list(_effect(draft, servers, pending)))
+        plan.confirm = confirm
         _carry_out(wanted, plan, pending, shells, rotation)
         end_login_pause(pending, local, cluster)
     elif not by_hand:
@@ -479,13 +482,6 @@ def _mode_notes(wanted: Wanted, draft: Draft, servers: Sequence[Member]) -> Iter
     stays_held_back = draft.is_held_back and not draft.drops_mode
     if wanted.health_port and stays_held_back and not _other_managers(servers):
         yield "To fail over automatically: failoverd setup --applications balancer"
-
-
-def _confirm_addition(wanted: Wanted, text: str) -> None:
-    """Show the changes that follow from a question, to which the operator has just said yes."""
-    wanted.say(text)
-    if wanted.asks and not _ask(wanted, "Continue?", default=True):
-        raise SetupError("Nothing was done.")
 
 
 def _sorted_out(

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import os
+import re
 import select
 import subprocess
 import sys
 
 import pytest
+
+from failoverd.setup.applications import QUESTION
 
 PROGRAM = """
 import click, sys
@@ -39,6 +42,10 @@ def answers(typed, *, has_responders):
 )
 def test_released_numbers_keep_their_meaning(number, meaning, has_responders):
     assert answers(f"{number}\ny\n", has_responders=has_responders) == [meaning, "True"]
+
+
+def test_menu_is_in_order():
+    assert re.findall(r"(?m)^  (\d)  ", QUESTION) == ["1", "2", "3", "4"]
 
 
 def test_empty_line_does_not_choose_automatic_failover():
