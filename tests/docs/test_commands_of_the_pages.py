@@ -64,6 +64,21 @@ def test_marked_block_runs_without_error(where, tmp_path):
     assert (result.returncode, result.stderr) == (0, "")
 
 
+OF_ONE_VERSION = re.compile(
+    r"(?:postgresql|pgsql|pg)[-/@]1\d\b|\b1\d[-/ ]main\b|--(?:pg-)?version[ =]1\d\b"
+)
+PLACEHOLDER = re.compile(r"(?:[-/@]|--version )VERSION\b")
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_examples_work_with_every_postgresql_version(page):
+    """A value that is introduced by "such as" only illustrates a format."""
+    text = page.read_text()
+    lines = [line for line in text.splitlines() if "such as" not in line]
+    assert [line for line in lines if OF_ONE_VERSION.search(line)] == []
+    assert "`VERSION`" in text or not PLACEHOLDER.search(text), "say what VERSION stands for"
+
+
 def test_minimal_configuration_is_valid(tmp_path):
     page = (ROOT / "docs" / "manual-setup.md").read_text()
     (shown,) = re.findall(r"^```yaml\n(clusters:.*?)^```", page, re.MULTILINE | re.DOTALL)

@@ -21,6 +21,8 @@ FENCED = re.compile(r"^<!-- (\w+)(?: (\w+))? -->\n```sh\n(.*?)^```", re.MULTILIN
 
 BY = re.compile(r"^<!-- run by (\S+) -->\n```\w+\n(.*?)^```", re.MULTILINE | re.DOTALL)
 UNMARKED = re.compile(r"(?<!-->\n)^```sh\n(.*?)^```", re.MULTILINE | re.DOTALL)
+LAB_VERSION = "15"
+"""What a test enters for `VERSION`, which the pages write instead of PostgreSQL's major version."""
 
 
 @dataclass(frozen=True)
@@ -62,7 +64,12 @@ def blocks(mark: str) -> Iterator[Block]:
             if match[1] == mark:
                 line = text[: match.start()].count("\n") + 1
                 where = f"{page.name}:{line}"
-                yield Block(where, mark, match[2] or "", match[3], _shown(text[match.end() :]))
+                commands = _with_version(match[3])
+                yield Block(where, mark, match[2] or "", commands, _shown(text[match.end() :]))
+
+
+def _with_version(text: str) -> str:
+    return re.sub(r"\bVERSION\b", LAB_VERSION, text)
 
 
 def block(page: str, words: str, by: str, **instead: str) -> str:
@@ -71,7 +78,7 @@ def block(page: str, words: str, by: str, **instead: str) -> str:
     `instead` maps the block's placeholders to their values on the test hosts.
     """
     (text,) = (
-        match[2]
+        _with_version(match[2])
         for match in BY.finditer((ROOT / "docs" / page).read_text())
         if words in match[2] and (ROOT / match[1]) == Path(by)
     )

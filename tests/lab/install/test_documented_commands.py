@@ -51,7 +51,7 @@ def test_documented_start_drill_and_log_search_commands_work(lab):
     output = paste(monitor, block("switchover.md", "failoverd drill", __file__, **yes))
     assert "pg1" in output.splitlines()[-1]
     wait_until_all_stream(w)
-    paste(pg1, block("switchover.md", "kill -9", __file__, **{"17/main": "15/main"}))
+    paste(pg1, block("switchover.md", "kill -9", __file__))
     w.wait_until_failed_over()
     wait_until_all_stream(w)
     paste(monitor, block("switchover.md", "failoverd ack", __file__))

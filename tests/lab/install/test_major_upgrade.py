@@ -64,7 +64,7 @@ def build(lab, kind=DebianServer, **options) -> FailoverdSite:
 
 def run_page(host, words: str) -> str:
     """Run the page's block that has these words, and agree to its questions."""
-    script = block("major-upgrade.md", words, __file__)
+    script = block("major-upgrade.md", words, __file__).replace("NEW_VERSION", "17")
     prelude = 'exec 2>&1; failoverd() { command failoverd "$@" --yes; }\n'
     result = host.run(["sh", "-ec", prelude + script], check=False, timeout_s=300)
     print(script, result.stdout[-3000:])  # noqa: T201
