@@ -434,9 +434,10 @@ def _set_up_servers(
     if pending:
         # Whatever is new follows from a question that the operator has just answered with yes. If
         # more questions follow, a script's answers would shift without the confirmation.
-        plan.confirm = confirm if draft.newcomers else wanted.say
-        plan.propose(pending, shells, effect=list(_effect(draft, servers, pending)))
-        plan.confirm = confirm
+        plan.propose(
+            pending, shells, effect=list(_effect(draft, servers, pending)),
+            confirm=confirm if draft.newcomers else wanted.say,
+        )  # fmt: skip
         _carry_out(wanted, plan, pending, shells, rotation)
         end_login_pause(pending, local, cluster)
     elif not by_hand:

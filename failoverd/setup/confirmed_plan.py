@@ -55,13 +55,14 @@ class ConfirmedPlan:
         before: Sequence[str] = (),
         after: Sequence[str] = (),
         obsolete: Sequence[Lines] = (),
+        confirm: Callable[[str], None] | None = None,
     ) -> None:
         """Show the changes that have not been listed yet, and have the operator confirm them.
 
         Raises SetupError if one of `steps` could not succeed. The steps in `later` cannot be
         checked yet. `before` and `after` are lines about what the daemon does, or what is skipped.
         `effect` opens the plan, and says what applications will notice. `obsolete` is what a
-        template no longer needs.
+        template no longer needs. `confirm` replaces the plan's own callback for these changes.
         """
         self._templates.refuse_edits([*steps, *later], obsolete)
         after = [*after, *map(str, obsolete)]
@@ -82,7 +83,7 @@ class ConfirmedPlan:
                 else summarize_plan(new, is_addition=bool(self._listed))
             )
         lines += describe_removals(removals) if self._verbose else summarize_removals(removals)
-        self.confirm("\n".join([*lines, *after]))
+        (confirm or self.confirm)("\n".join([*lines, *after]))
         self._listed |= {*map(_key, new), *((label(entry),) for entry in removals)}
 
     def carry_out(self, steps: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[Step]:
