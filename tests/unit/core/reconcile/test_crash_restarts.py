@@ -46,7 +46,7 @@ from tests.support.builders import (
     says,
 )
 from tests.support.failover_stages import NOTHING
-from tests.support.lease import leased_cluster, witness
+from tests.support.lease import UNATTENDED_TRIO, leased_cluster, witness
 from tests.support.unattended import (
     UNATTENDED,
     detached_standby,
@@ -251,6 +251,15 @@ def test_primary_that_failed_while_the_daemon_was_away_starts_without_its_standb
 def test_new_daemon_starts_no_primary_if_anything_suggests_a_promotion(policy, away_s, down, other):
     cluster = healthy_cluster(policy).restarted(away_s)
     assert restarted_nodes(after_first_rounds(cluster, other, down)) == []
+
+
+def test_new_daemon_replaces_a_rebooted_primary_that_waits_for_a_missing_node():
+    cluster = leased_cluster(UNATTENDED_TRIO).restarted(30)
+    held = on_host(BOOTED, control_state=ControlState.SHUT_DOWN)
+    for _ in range(8):
+        cluster.sees(held, detached_standby(), gone())
+    assert restarted_nodes(cluster) == []
+    assert isinstance(cluster.state, Fencing)
 
 
 def test_new_daemon_starts_no_primary_during_a_pause():
