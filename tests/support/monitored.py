@@ -17,8 +17,7 @@ ALERTMANAGER = RULES.with_name("failoverd.alertmanager.yml")
 DASHBOARD = ROOT / "deploy" / "grafana" / "failoverd.json"
 RUNBOOKS = ROOT / "docs" / "runbooks"
 SELECTOR = re.compile(r"(failoverd_\w+)(?:\{([^}]*)\})?")
-# Prometheus renames a metric's own label `job` to `exported_job`.
-MATCHER = re.compile(r'(?:exported_)?(\w+)(=~|!~|!=|=)"([^"]*)"')
+MATCHER = re.compile(r'(\w+)(=~|!~|!=|=)"([^"]*)"')
 GROUPED = re.compile(r"\bby \(([^)]*)\)")
 LEGEND = re.compile(r"\{\{\s*(\w+)\s*\}\}")
 OF_PROMETHEUS = {"instance", "job", "le"}
@@ -67,7 +66,8 @@ def legends() -> Iterator[tuple[str, str]]:
 
 def unserved(query: str, exposition: str) -> list[str]:
     """Return the metrics, labels and label values that a query uses but are not exported."""
-    served = samples(exposition)
+    # Prometheus renames a metric's own label `job` to `exported_job`.
+    served = samples(re.sub(r'(?<=[{,])job="', 'exported_job="', exposition))
     problems = []
     for name, matchers in SELECTOR.findall(query):
         matching = [sample for sample in served if sample.name == name]
