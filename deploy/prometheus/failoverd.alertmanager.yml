@@ -6,16 +6,17 @@ receivers:
 
 route:
   receiver: default
-  # Daemons that manage the same cluster share a notification, because `instance` is left out.
+  # `instance` keeps apart clusters that have the same name. If all names are unique, you can remove
+  # it from `group_by`, so that several daemons of one cluster share a notification.
   routes:
     - matchers: ['alertname =~ "Failoverd.*"', 'severity = "critical"']
       receiver: on-call
-      group_by: [alertname, cluster]
+      group_by: [alertname, instance, cluster]
       group_wait: 5s
       group_interval: 30s
     - matchers: ['alertname =~ "Failoverd.*"']
       receiver: default
-      group_by: [alertname, cluster]
+      group_by: [alertname, instance, cluster]
       group_wait: 30s
       group_interval: 1m
 

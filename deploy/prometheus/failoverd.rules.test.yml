@@ -142,7 +142,7 @@ tests:
           - exp_labels: {"severity": "critical"}
             exp_annotations:
               summary: "failoverd is not reporting metrics"
-              description: "Prometheus gets no metrics from failoverd. If the daemon is down, PostgreSQL keeps running, but this daemon cannot replace a failed primary. Run `systemctl status failoverd` on its host."
+              description: "While the daemon is down, PostgreSQL keeps running, but this daemon cannot replace a failed primary. Run `systemctl status failoverd` on its host."
               runbook_url: "docs/recovery.md#failoverdabsent"
   - name: a daemon that does not answer
     interval: 10s
@@ -155,7 +155,7 @@ tests:
           - exp_labels: {"severity": "critical", "job": "failoverd", "instance": "a"}
             exp_annotations:
               summary: "failoverd on a is not reporting metrics"
-              description: "Prometheus gets no metrics from failoverd. If the daemon is down, PostgreSQL keeps running, but this daemon cannot replace a failed primary. Run `systemctl status failoverd` on its host."
+              description: "While the daemon is down, PostgreSQL keeps running, but this daemon cannot replace a failed primary. Run `systemctl status failoverd` on its host."
               runbook_url: "docs/recovery.md#failoverdabsent"
   - name: two primaries
     interval: 10s
@@ -244,6 +244,8 @@ tests:
   - name: every standby far behind
     interval: 10s
     input_series:
+      - {series: 'failoverd_primary{cluster="main",node="pg1"}', values: '1x60'}
+      - {series: 'failoverd_diagnosis{cluster="main",diagnosis="healthy"}', values: '1x60'}
       - {series: 'failoverd_wal_at_risk_bytes{cluster="main",node="pg2"}', values: '33554432x60'}
       - {series: 'failoverd_wal_at_risk_bytes{cluster="main",node="pg3"}', values: '67108864x60'}
     alert_rule_test:
@@ -252,7 +254,7 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "warning", "cluster": "main"}
             exp_annotations:
-              summary: "main: every standby is at least 32MiB behind"
+              summary: "main: every standby is at least 32MiB behind the primary pg1"
               description: "This much WAL would be lost if the primary's host were lost now. If it exceeds `failover.max_data_loss`, a promotion requires an operator. Run `failoverd status` for the lag of each standby."
               runbook_url: "docs/recovery.md#failoverdlag"
   - name: nobody may act
@@ -442,6 +444,7 @@ tests:
       - {series: 'failoverd_node_up{cluster="main",node="pg2"}', values: '0x20'}
       - {series: 'failoverd_node_up{cluster="main",node="pg3"}', values: '0x20'}
       - {series: 'failoverd_node_up{cluster="main",node="pg4"}', values: '1x20'}
+      - {series: 'failoverd_node_role{cluster="main",node="pg4",role="standby"}', values: '1x20'}
       - {series: 'failoverd_primary{cluster="main",node="pg1"}', values: '1x20'}
       - {series: 'failoverd_primary{cluster="main",node="pg2"}', values: '0x20'}
       - {series: 'failoverd_maintenance_end_timestamp_seconds{cluster="main",node="pg3"}', values: '900x20'}
@@ -455,6 +458,53 @@ tests:
               summary: "main: the standby pg2 is down"
               description: "PostgreSQL on this node has not answered for two minutes. Run `failoverd status` to see why it was not restarted."
               runbook_url: "docs/recovery.md#failoverdstandbydown"
+  - name: the last standby's loss pages, and adds no warning to that of the first
+    interval: 1m
+    input_series:
+      - {series: 'failoverd_node_role{cluster="main",node="pg2",role="unknown"}', values: '1x10'}
+      - {series: 'failoverd_node_up{cluster="main",node="pg2"}', values: '0x10'}
+      - {series: 'failoverd_node_role{cluster="main",node="pg3",role="standby"}', values: '1x3 0x6'}
+      - {series: 'failoverd_node_role{cluster="main",node="pg3",role="unknown"}', values: '0x3 1x6'}
+      - {series: 'failoverd_node_up{cluster="main",node="pg3"}', values: '1x3 0x6'}
+    promql_expr_test:
+      - expr: count by (alertname, node) (ALERTS{alertname=~".*Standby.*"})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="FailoverdStandbyDown",node="pg2"}', value: 1}
+          - {labels: '{alertname="FailoverdNoStandby",node="pg2"}', value: 1}
+          - {labels: '{alertname="FailoverdNoStandby",node="pg3"}', value: 1}
+  - name: asynchronous commits name the primary
+    interval: 10s
+    input_series:
+      - {series: 'failoverd_primary{cluster="main",node="pg1"}', values: '1x60'}
+      - {series: 'failoverd_diagnosis{cluster="main",diagnosis="healthy"}', values: '1x60'}
+      - {series: 'failoverd_problem{cluster="main",kind="asynchronous"}', values: '1x12'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: FailoverdReplicationDegraded
+        exp_alerts:
+          - exp_labels: {"severity": "warning", "cluster": "main", "kind": "asynchronous"}
+            exp_annotations:
+              summary: "main: synchronous replication is not in force on pg1"
+              description: "Replication is degraded, so a failover could lose commits or take longer. Run `failoverd status` for the cause."
+              runbook_url: "docs/recovery.md#failoverdreplicationdegraded"
+  - name: a daemon in a crash loop pages, but one that was restarted does not
+    interval: 1m
+    input_series:
+      - {series: 'up{job="failoverd",instance="a"}', values: '1 0 1 0 1 0 1 0 1 1 1 1 1 1 0'}
+      - {series: 'process_start_time_seconds{job="failoverd",instance="a"}', values: '1 _ 2 _ 3 _ 4 _ 5 6 7 8 9 10 _'}
+      - {series: 'up{job="failoverd",instance="b"}', values: '1x14'}
+      - {series: 'process_start_time_seconds{job="failoverd",instance="b"}', values: '1x5 2x3 3x4'}
+      - {series: 'failoverd_build_info{job="failoverd",instance="b"}', values: '1x14'}
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: FailoverdAbsent
+        exp_alerts:
+          - exp_labels: {"severity": "critical", "job": "failoverd", "instance": "a"}
+            exp_annotations:
+              summary: "failoverd on a keeps restarting"
+              description: "While the daemon is down, PostgreSQL keeps running, but this daemon cannot replace a failed primary. Run `systemctl status failoverd` on its host."
+              runbook_url: "docs/recovery.md#failoverdabsent"
   - name: a failed end-to-end check alerts, one that is not verified does not
     interval: 10s
     input_series:
@@ -558,6 +608,8 @@ tests:
   - name: relaxed commits warn
     interval: 10s
     input_series:
+      - {series: 'failoverd_primary{cluster="main",node="pg1"}', values: '1x60'}
+      - {series: 'failoverd_diagnosis{cluster="main",diagnosis="healthy"}', values: '1x60'}
       - {series: 'failoverd_synchronous_relaxed{cluster="main"}', values: '1x12'}
     alert_rule_test:
       - eval_time: 2m
@@ -565,7 +617,7 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "warning", "cluster": "main"}
             exp_annotations:
-              summary: "main: an operator has allowed asynchronous commits"
+              summary: "main: an operator has allowed asynchronous commits on pg1"
               description: "`failoverd relax` is in effect, so a failover can lose commits. `failoverd status` says when it ends."
               runbook_url: "docs/recovery.md#failoverdsynchronousrelaxed"
   - name: a latent fault names its check

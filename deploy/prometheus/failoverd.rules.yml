@@ -7,6 +7,7 @@
 #   fire no later and resolve later, which is why some alerts outlast their condition.
 # - An alert whose condition outlasts the cause is held back here with `unless`, so that its `for`
 #   starts again when the cause ends.
+# Aggregate with `without`, so that an alert keeps its target's labels, by which it may be routed.
 # The rules are evaluated in order, and later ones use the results of earlier ones. Each alert is
 # sent as soon as it is evaluated, so a cause stands before the alerts that it inhibits.
 groups:
@@ -27,15 +28,14 @@ groups:
       # The standbys that cannot be queried. A daemon that reaches no host knows nothing about them.
       - record: failoverd:standby_missing
         expr: >-
-          max by (instance, job, cluster, node) (failoverd_node_role{role="unknown"} == 1)
+          max without (role) (failoverd_node_role{role="unknown"} == 1)
           unless on (instance, job, cluster, node) failoverd_primary == 1
           unless on (instance, job, cluster) failoverd_diagnosis{diagnosis="blind"} == 1
 
       # An old primary whose host is up has five minutes to rejoin, unless it was reported already.
       - record: failoverd:returning
         expr: >-
-          max by (instance, job, cluster, node)
-          (failoverd_node_job{exported_job=~"quarantined|rejoining"} == 1)
+          max without (exported_job) (failoverd_node_job{exported_job=~"quarantined|rejoining"} == 1)
           and on (instance, job, cluster, node) max_over_time(failoverd_primary[5m]) == 1
           unless on (instance, job, cluster, node)
           ALERTS{alertname=~"Failoverd(NoStandby|StandbyDown)",alertstate="firing"}
@@ -54,16 +54,21 @@ groups:
           and on (instance, job, cluster) failoverd_diagnosis{diagnosis=~"healthy|sync_blocked"} == 1)
 
       - alert: FailoverdAbsent
-        # Raise `for` if failoverd's host takes longer to reboot.
-        expr: up{job="failoverd"} == 0 or on () absent(failoverd_build_info)
+        # Raise `for` if failoverd's host takes longer to reboot. The first part catches a crash
+        # loop, in which no other condition holds for long enough.
+        expr: >-
+          changes(process_start_time_seconds{job="failoverd"}[10m]) > 5
+          or up{job="failoverd"} == 0
+          or on () absent(failoverd_build_info)
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "failoverd{{ with $labels.instance }} on {{ . }}{{ end }} is not reporting metrics"
+          summary: >-
+            failoverd{{ with $labels.instance }} on {{ . }}{{ end }}
+            {{ if gt $value 1.0 }}keeps restarting{{ else }}is not reporting metrics{{ end }}
           description: >-
-            Prometheus gets no metrics from failoverd. If the daemon is down, PostgreSQL keeps
-            running, but this daemon cannot replace a failed primary. Run `systemctl status
-            failoverd` on its host.
+            While the daemon is down, PostgreSQL keeps running, but this daemon cannot replace a
+            failed primary. Run `systemctl status failoverd` on its host.
           runbook_url: docs/recovery.md#failoverdabsent
 
       - alert: FailoverdCommitsHang
@@ -104,7 +109,7 @@ groups:
         expr: >-
           failoverd_diagnosis{diagnosis="split_brain"} == 1
           or on (instance, job, cluster)
-          sum by (instance, job, cluster) (failoverd_node_role{role="primary"}) > 1
+          sum without (node, role) (failoverd_node_role{role="primary"}) > 1
         labels: {severity: critical}
         annotations:
           summary: >-
@@ -136,7 +141,7 @@ groups:
         expr: >-
           failoverd_state{state="suspect"} == 1
           or (failoverd_state{state="suspect"}
-          and on (instance, job, cluster) sum by (instance, job, cluster)
+          and on (instance, job, cluster) sum without (trigger)
           (increase(failoverd_state_transitions_total{from_state="watching",to_state="suspect"}[10m])) > 2.5
           and on (instance, job, cluster)
           (increase(failoverd_probe_failures_total{kind="fresh",outcome=~"refused|starting_up"}[10m]) > 0
@@ -157,7 +162,7 @@ groups:
       - alert: FailoverdDiskFull
         # It lasts two minutes longer, in which a server that the full disk has stopped can return.
         expr: >-
-          max by (instance, job, cluster, node, kind) (
+          max without (state) (
           max_over_time(failoverd_node_problem{kind="disk_full"}[2m]) == 1
           or label_replace(max_over_time(failoverd_keeper_state{state="full"}[2m]) == 1,
           "kind", "disk_full", "", ""))
@@ -203,11 +208,14 @@ groups:
 
       - alert: FailoverdStandbyDown
         # A copy can take hours. FailoverdReplicationDegraded fires if it fails.
+        # It does not begin during FailoverdNoStandby, or Alertmanager would report its end.
         expr: >-
           failoverd_node_up == 0
           and on (instance, job, cluster, node) failoverd:standby_missing
           unless on (instance, job, cluster, node) failoverd:returning
           unless on (instance, job, cluster, node) failoverd_node_job{exported_job="rejoining"} == 1
+          unless on (instance, job, cluster, node) (ALERTS{alertname="FailoverdNoStandby",alertstate="firing"}
+          unless on (instance, job, cluster, node) ALERTS{alertname="FailoverdStandbyDown",alertstate="firing"})
           unless on (instance, job, cluster, node) failoverd_maintenance_end_timestamp_seconds
           unless on (instance, job, cluster) failoverd_maintenance_end_timestamp_seconds{node=""}
         for: 2m
@@ -231,6 +239,8 @@ groups:
         annotations:
           summary: >-
             {{ $labels.cluster }}: {{ if eq $labels.kind "asynchronous" }}synchronous replication is not in force
+            {{- range query (printf `failoverd:primary{instance=%q,cluster=%q}` $labels.instance $labels.cluster) }}
+            on {{ .Labels.node }}{{ end }}
             {{- else }}{{ or $labels.node "a WAL consumer" }} does not receive or replay WAL{{ end }}
           description: >-
             Replication is degraded, so a failover could lose commits or take longer. Run
@@ -242,7 +252,10 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: an operator has allowed asynchronous commits"
+          summary: >-
+            {{ $labels.cluster }}: an operator has allowed asynchronous commits
+            {{- range query (printf `failoverd:primary{instance=%q,cluster=%q}` $labels.instance $labels.cluster) }}
+            on {{ .Labels.node }}{{ end }}
           description: >-
             `failoverd relax` is in effect, so a failover can lose commits. `failoverd status` says
             when it ends.
@@ -350,7 +363,7 @@ groups:
 
       - alert: FailoverdLag
         expr: >-
-          min by (instance, job, cluster) (failoverd_wal_at_risk_bytes
+          min without (node) (failoverd_wal_at_risk_bytes
           unless on (instance, job, cluster, node) failoverd_maintenance_end_timestamp_seconds
           unless on (instance, job, cluster, node)
           ALERTS{alertname=~"Failoverd(DiskFull|ReplicationDegraded)",alertstate="firing"})
@@ -359,7 +372,10 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: every standby is at least {{ $value | humanize1024 }}B behind"
+          summary: >-
+            {{ $labels.cluster }}: every standby is at least {{ $value | humanize1024 }}B behind
+            {{- range query (printf `failoverd:primary{instance=%q,cluster=%q}` $labels.instance $labels.cluster) }}
+            the primary {{ .Labels.node }}{{ end }}
           description: >-
             This much WAL would be lost if the primary's host were lost now. If it exceeds
             `failover.max_data_loss`, a promotion requires an operator. Run `failoverd status` for
@@ -367,6 +383,7 @@ groups:
           runbook_url: docs/recovery.md#failoverdlag
 
       - alert: FailoverdLeaseLost
+        # The daemons of one cluster may differ in every other label.
         expr: max by (cluster) (failoverd_leader) == 0
         for: 30s
         labels: {severity: critical}

@@ -89,7 +89,8 @@ def make_room(stage: Stage, server: PoweredServer) -> None:
 
 def wait_until_replaced(stage: Stage, old: PoweredServer, diagnosis: str) -> None:
     stage.site.wait(lambda: stage.site.primary is not old, "a standby has taken over")
-    stage.expect("FailoverdFailoverHappened", old.name, diagnosis, shown=f"{old.name} ")
+    shown = f"{old.name} (was )?{diagnosis}, {stage.site.primary.name} took over"
+    stage.expect("FailoverdFailoverHappened", old.name, diagnosis, shown=shown)
 
 
 def lose(stage: Stage, standby: PoweredServer) -> None:
@@ -131,9 +132,14 @@ def two_lost_standbys(stage: Stage) -> None:
     stage.lasts()
     stage.begin_next_cause()
     lose(stage, second)
-    stage.expect("FailoverdNoStandby", second.name, "down", shown=f"{second.name} is down")
+    names = first.name, second.name
+    stage.expect("FailoverdNoStandby", *names, "down", shown=f"{second.name}[^.]* (is|are) down")
     stage.lasts()
-    stage.site.power_on(first, second)
+    # In the other order, the warning would end while it is inhibited, which is not reported.
+    stage.site.power_on(second)
+    stage.site.wait_until_protected()
+    stage.lasts()
+    stage.site.power_on(first)
 
 
 def full_primary(stage: Stage) -> None:
@@ -145,7 +151,7 @@ def full_primary(stage: Stage) -> None:
     stage.begin_next_cause()
     write = ["psql", "-X", "-c", MUCH_WAL]
     stage.site.wait(lambda: old.run(write, user="postgres", check=False).returncode, "it stops")
-    wait_until_replaced(stage, old, "")
+    wait_until_replaced(stage, old, "crashed")
     stage.lasts()
     make_room(stage, old)
 

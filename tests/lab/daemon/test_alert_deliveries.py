@@ -69,10 +69,10 @@ def assert_delivered_as_listed(stage, delivered, rows):
     assert [(d.alert, d.severity) for d in firing] == [row[:2] for row in rows]
     for delivery, (alert, severity, within_s) in zip(firing, rows, strict=True):
         since_s, words = stage.expected[alert]
-        assert delivery.receiver == RECEIVERS[severity]
+        assert (delivery.receiver, delivery.team) == (RECEIVERS[severity], "db")
         assert 0 < delivery.after_s - since_s <= within_s, delivery
         assert all(word in " ".join(delivery.summaries) for word in words), delivery
-    assert {d.alert for d in delivered if not d.is_firing} == {d.alert for d in firing}
+    assert sorted(d.alert for d in delivered if not d.is_firing) == sorted(d.alert for d in firing)
 
 
 def test_table_lists_exactly_the_events_that_are_played():

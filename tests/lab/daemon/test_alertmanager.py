@@ -80,6 +80,20 @@ def test_exactly_the_critical_alerts_go_to_the_person_on_call(api):
     }
 
 
+@pytest.mark.parametrize("name", ["WritesDown", "Paused"])
+def test_clusters_with_the_same_name_are_notified_separately(api, name):
+    job = f"groups of {name}"
+    fire(api, job, f"{name} instance=production", f"{name} instance=staging")
+
+    def sizes():
+        groups = call(f"{api}/groups")
+        counts = (sum(a["labels"]["job"] == job for a in group["alerts"]) for group in groups)
+        return [count for count in counts if count]
+
+    wait_until(lambda: sum(sizes()) == 2, 10, "both alerts are grouped")
+    assert sizes() == [1, 1]
+
+
 @pytest.mark.parametrize(("cause", "consequence"), INHIBITED)
 def test_cause_inhibits_its_consequence(api, request, cause, consequence):
     alerts = fire(api, request.node.name, cause, consequence)

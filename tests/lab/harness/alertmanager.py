@@ -7,15 +7,17 @@ is divided by that, and recordings are replayed that much faster.
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import re
 import socket
 import subprocess
+import sys
 import threading
 import time
 import urllib.request
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -23,7 +25,7 @@ from typing import Any
 import yaml
 
 from tests.lab.harness.recording import Recording
-from tests.support.monitored import ALERTMANAGER, RULES, SELECTOR
+from tests.support.monitored import ALERTMANAGER, MATCHER, RULES, SELECTOR
 from tests.support.waiting import NotYetError, wait_until
 
 SPEED = 10
@@ -96,6 +98,29 @@ class Delivery:
     severity: str
     is_firing: bool
     summaries: tuple[str, ...]
+    team: str | None
+    """A label of the scraped target."""
+
+
+def _reduced(recording: Recording, cluster: str) -> Recording:
+    """Return the recording with only the series that the rules use, and that cluster name.
+
+    A scrape must be answered within a second, also on a busy machine.
+    """
+    patterns = ["process_start_time_seconds "]
+    for name, matchers in set(SELECTOR.findall(RULES.read_text())):
+        values = [value for _, relation, value in MATCHER.findall(matchers) if relation == "="]
+        required = "".join(f'(?=.*="{value}")' for value in values)
+        patterns.append(rf"{name}\b{required}")
+    is_used = functools.cache(re.compile("|".join(patterns)).match)
+
+    def reduce(metrics: str) -> str:
+        text = "".join(filter(is_used, metrics.splitlines(keepends=True)))
+        return text.replace('cluster="main"', f'cluster="{cluster}"')
+
+    return replace(
+        recording, scrapes=[(at, text and reduce(text)) for at, text in recording.scrapes]
+    )
 
 
 class _Replay(ThreadingHTTPServer):
@@ -105,11 +130,13 @@ class _Replay(ThreadingHTTPServer):
 
     def __init__(self, recordings: Mapping[str, Recording]) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
-        self.recordings = recordings
+        self.recordings = {name: _reduced(recordings[name], name) for name in recordings}
         self.deliveries: dict[str, list[Delivery]] = {name: [] for name in recordings}
         self.started_at: float | None = None
-        names = {name for name, _ in SELECTOR.findall(RULES.read_text())}
-        self.used = re.compile(rf"^(?:{'|'.join(names)})\b.*\n", re.MULTILINE)
+
+    def handle_error(self, *_: object) -> None:
+        """Print one line, because tracebacks would make a busy machine miss the next scrape too."""
+        print(f"A request failed after {self.seconds:.0f} s: {sys.exc_info()[1]!r}")  # noqa: T201
 
     @property
     def seconds(self) -> float:
@@ -119,12 +146,13 @@ class _Replay(ThreadingHTTPServer):
 
 class _Handler(BaseHTTPRequestHandler):
     server: _Replay
+    protocol_version = "HTTP/1.1"  # Prometheus keeps its connections.
+    wbufsize = -1
 
     def do_GET(self) -> None:
         name = self.path.removeprefix("/")
         metrics = self.server.recordings[name].at(self.server.seconds)
-        text = "".join(self.server.used.findall(metrics or ""))
-        self._reply(200 if metrics else 503, text.replace('cluster="main"', f'cluster="{name}"'))
+        self._reply(200 if metrics else 503, metrics or "")
 
     def do_POST(self) -> None:
         document = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
@@ -136,6 +164,7 @@ class _Handler(BaseHTTPRequestHandler):
             labels["severity"],
             document["status"] == "firing",
             tuple(alert["annotations"]["summary"] for alert in alerts),
+            labels.get("team"),
         )
         for instance in {alert["labels"]["instance"] for alert in alerts}:
             self.server.deliveries[instance.removeprefix("monitor-")].append(delivery)
@@ -144,6 +173,7 @@ class _Handler(BaseHTTPRequestHandler):
     def _reply(self, status: int, text: str) -> None:
         self.send_response(status)
         self.send_header("Content-Type", "text/plain; version=0.0.4")
+        self.send_header("Content-Length", str(len(text.encode())))
         self.end_headers()
         self.wfile.write(text.encode())
 
@@ -155,7 +185,7 @@ def _prometheus_config(rules: Path, replay: _Replay, alertmanager_address: str) 
     daemons = [
         {
             "targets": [f"127.0.0.1:{replay.server_port}"],
-            "labels": {"instance": f"monitor-{name}", "__metrics_path__": f"/{name}"},
+            "labels": {"instance": f"monitor-{name}", "team": "db", "__metrics_path__": f"/{name}"},
         }
         for name in replay.recordings
     ]

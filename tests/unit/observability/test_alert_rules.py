@@ -59,6 +59,13 @@ def test_every_alert_has_severity_and_annotations():
         assert set(rule["annotations"]) == {"summary", "description", "runbook_url"}, name
 
 
+def test_rules_keep_the_labels_of_the_target():
+    """One exception compares several targets, and the other is only used to filter."""
+    rules = [rule for rule in monitored.rules() if monitored.GROUPED.search(rule["expr"])]
+    names = {rule.get("alert") or rule["record"] for rule in rules}
+    assert names == {"FailoverdLeaseLost", "failoverd:explained"}
+
+
 def test_runbook_pages_that_released_alerts_link_to_remain():
     pages = {page.stem for page in monitored.RUNBOOKS.glob("*.md")}
     assert pages == {*WANTED, "FailoverdPaused"}
@@ -82,6 +89,7 @@ def test_query_for_unknown_metric_or_label_is_detected(exposition):
         "failoverd_no_such_thing",
         'failoverd_state{state="asleep"} == 1',
         'failoverd_state{mood="good"}',
+        'failoverd_node_job{job!="ok"}',
         "sum by (mood) (failoverd_state)",
     ):
         assert monitored.unserved(wrong, exposition) != [], wrong
