@@ -586,7 +586,7 @@ tests:
               runbook_url: "docs/recovery.md#failoverddiskfull"
           - exp_labels: {"severity": "critical", "cluster": "main", "instance": "a", "kind": "disk_full"}
             exp_annotations:
-              summary: "main: failoverd's own host (a) lacks space for the journal or the keeper"
+              summary: "main: failoverd's own host (a) lacks space for its state or the keeper"
               description: "A failover may not start, and the keeper may not acknowledge commits. Run `failoverd status`, then free space or enlarge the disk."
               runbook_url: "docs/recovery.md#failoverddiskfull"
   - name: degraded replication names the standby, and explains its lag
@@ -618,7 +618,7 @@ tests:
           - exp_labels: {"severity": "warning", "cluster": "main"}
             exp_annotations:
               summary: "main: an operator has allowed asynchronous commits on pg1"
-              description: "`failoverd relax` is in effect, so a failover can lose commits. `failoverd status` says when it ends."
+              description: "`failoverd relax` is active, so a failover can lose commits. `failoverd status` says when it ends."
               runbook_url: "docs/recovery.md#failoverdsynchronousrelaxed"
   - name: a latent fault names its check
     interval: 10s

@@ -170,7 +170,7 @@ groups:
         annotations:
           summary: >-
             {{ $labels.cluster }}: {{ with $labels.node }}the disk of {{ . }} is nearly full
-            {{- else }}failoverd's own host ({{ $labels.instance }}) lacks space for the journal or the keeper{{ end }}
+            {{- else }}failoverd's own host ({{ $labels.instance }}) lacks space for its state or the keeper{{ end }}
           description: >-
             {{ if $labels.node }}PostgreSQL stops when its disk is full.
             {{- else }}A failover may not start, and the keeper may not acknowledge commits.{{ end }}
@@ -257,7 +257,7 @@ groups:
             {{- range query (printf `failoverd:primary{instance=%q,cluster=%q}` $labels.instance $labels.cluster) }}
             on {{ .Labels.node }}{{ end }}
           description: >-
-            `failoverd relax` is in effect, so a failover can lose commits. `failoverd status` says
+            `failoverd relax` is active, so a failover can lose commits. `failoverd status` says
             when it ends.
           runbook_url: docs/recovery.md#failoverdsynchronousrelaxed
 

@@ -179,7 +179,9 @@ def fill_own_disk(stage: Stage) -> None:
 
     fill(stage.site.monitor, "/var/lib")
     stage.wait_for_problem("disk_full")
-    stage.expect("FailoverdDiskFull", "own host", "journal", shown="journal is full")
+    stage.expect(
+        "FailoverdDiskFull", "own host", "monitor", "space", shown=r"failoverd's \w+ is full"
+    )
     stage.site.wait(is_keeper_full, "the keeper is full")
 
 
