@@ -155,7 +155,8 @@ def marker_step(member: Member, path: str = "") -> Step:
 
 def _reload_step(member: Member) -> Step:
     title = "a reload for the changed pg_hba.conf"
-    arguments = steps.server_arguments(member)
+    files = HbaFile(member.host.machine, member.server.sql["hba_file"]).paths
+    arguments = {**steps.server_arguments(member), "files": "\n".join(sorted(files))}
     return Step(member.name, title, Kind.RELOAD, arguments, reversible=False, summary=title)
 
 
