@@ -1,5 +1,5 @@
 ---
-# `ready` is present once every step is done. The last task judges readiness, after the reload.
+# `ready` is the result of setup's final check. The last task repeats a check that failed or is outdated.
 - name: Set up the hosts and start the daemon
   ansible.builtin.command:
     argv: "{{ __failoverd_setup | flatten + ['--print' if ansible_check_mode else '--yes'] }}"
@@ -10,17 +10,13 @@
   when: not __failoverd_is_predicted
 
 # A handler would be lost if a run failed after it had written the file.
-- name: Compare the configuration with the daemon's
-  ansible.builtin.command: failoverd check --config-only --json
-  register: __failoverd_comparison
-  changed_when: false
-
 - name: Reload or restart the daemon
   ansible.builtin.service:
     name: failoverd
     state: "{{ 'restarted' if __failoverd_running.needs_restart else 'reloaded' }}"
   vars:
-    __failoverd_running: "{{ ((__failoverd_candidate if ansible_check_mode else __failoverd_comparison).stdout | from_json).running }}"
+    __failoverd_running: "{{ (__failoverd_candidate.stdout | from_json).running }}"
+  register: __failoverd_reload
   when:
     - not __failoverd_lacks_package
     - __failoverd_running is mapping
@@ -37,3 +33,4 @@
   when:
     - failoverd_require_ready | bool
     - not (ansible_check_mode and (__failoverd_is_predicted or __failoverd_result is changed))
+    - __failoverd_reload is changed or not (__failoverd_result.stdout | from_json).ready | default(false)

@@ -8,6 +8,9 @@
 
 - name: Change the nodes
   when: not ansible_check_mode
+  vars:
+    # `add` and `remove` reload the daemon, and a reload refuses any change of this section.
+    __failoverd_kept_daemon: "{{ __failoverd_document.daemon | default({}) }}"
   block:
     # New nodes come first, so that replacing a node never reduces redundancy.
     - name: Change one node at a time
@@ -32,4 +35,8 @@
 
     - name: Report the failure
       ansible.builtin.fail:
-        msg: "{{ ansible_failed_result.stderr | default('') or 'The nodes were not changed as wanted. The reason is above.' }}"
+        msg: >-
+          {{ ansible_failed_result.stderr | default('') or 'The nodes were not changed as wanted. The reason is above.' }}
+          {% for node in __failoverd_leaving | reject('in', (__failoverd_status_now.stdout | from_json).nodes) %}
+          The daemon no longer monitors {{ node }}, so the next run skips it. To finish its removal, run: failoverd remove {{ node }}
+          {% endfor %}

@@ -46,13 +46,14 @@
     __failoverd_is_running: "{{ __failoverd_status.rc == 0 }}"
     __failoverd_clusters: "{{ __failoverd_running | map(attribute='cluster') | list or __failoverd_stopped | list }}"
     __failoverd_known: "{{ __failoverd_monitored.nodes | default({}) | list }}"
+    __failoverd_hold: "{{ __failoverd_monitored.hold | default({}, true) }}"
     __failoverd_primary: "{{ __failoverd_running | map(attribute='primary') | list }}"
   vars:
     __failoverd_running: "{{ [__failoverd_status.stdout | from_json] | flatten if __failoverd_status.rc == 0 else [] }}"
     __failoverd_stopped: "{{ __failoverd_sections if __failoverd_unit.stat.exists | default(false) else {} }}"
     __failoverd_monitored: "{{ __failoverd_running[0] if __failoverd_running else __failoverd_stopped[failoverd_cluster_name] | default({}) }}"
 
-- name: Refuse to drop a cluster or a node by accident
+- name: Refuse a run that would harm the cluster
   ansible.builtin.assert:
     that: item.holds
     fail_msg: "{{ item.otherwise }}"
@@ -62,6 +63,9 @@
       otherwise: >-
         This daemon monitors {{ __failoverd_clusters | join(', ') }}, and the role would leave only {{ failoverd_cluster_name }}.
         It manages one cluster per host, which failoverd_cluster_name names.
+    # `failoverd setup` would finish a major upgrade that its operator is still testing.
+    - holds: "{{ __failoverd_hold | length == 0 }}"
+      otherwise: "A restore or a major upgrade is in progress. Finish it first. For the next step, run: failoverd status"
     - holds: "{{ __failoverd_unlisted | length == 0 }}"
       otherwise: >-
         The cluster has nodes that are not in the group {{ failoverd_node_group }}: {{ __failoverd_unlisted | join(', ') }}.

@@ -31,7 +31,9 @@
 - name: Verify that a rotation can reach every server
   ansible.builtin.command:
     argv: "{{ __failoverd_setup | flatten + ['--print'] }}"
+  register: __failoverd_rehearsal
   changed_when: false
+  failed_when: __failoverd_rehearsal.rc != 0 and 'ready' not in __failoverd_rehearsal.stdout | default('{}', true) | from_json
   check_mode: false
   when:
     - __failoverd_rotated_secrets | length > 0

@@ -14,7 +14,8 @@ __failoverd_cluster_defaults:
   rebuild: {automatic: true}
 
 __failoverd_config: /etc/failoverd/config.yaml
-__failoverd_sections: "{{ (__failoverd_installed.content | default('') | b64decode | from_yaml or {}).clusters | default({}) }}"
+__failoverd_document: "{{ __failoverd_installed.content | default('') | b64decode | from_yaml or {} }}"
+__failoverd_sections: "{{ __failoverd_document.clusters | default({}) }}"
 
 # `groups` does not depend on --limit or on which hosts are reachable.
 __failoverd_inventory: "{{ groups[failoverd_node_group] | default([]) }}"
