@@ -151,7 +151,7 @@ class Site:
         self._started_at = time.time()
         hosts = self.lab.app, self.lab.application_host("client", "192.0.2.3")
         self.application, self.second_client = (
-            host.start_ledger(self.servers, **CLIENT_SETTINGS, **settings) for host in hosts
+            host.start_ledger(self.servers, **CLIENT_SETTINGS | settings) for host in hosts
         )
         self._first_primary = self.application.commits[0].node
 

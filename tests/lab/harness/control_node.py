@@ -97,6 +97,8 @@ class ControlNode:
         self.variables: dict[str, Any] = self.inventory["failoverd"]["vars"]
         self.secrets = set(SECRETS.values())
         """The texts that must appear in no output and no log."""
+        # By default, Ansible polls its workers a thousand times a second.
+        (self._home / ".ansible.cfg").write_text("[defaults]\ninternal_poll_interval = 0.05\n")
         self._prepare_hosts()
         self._create_vault()
 

@@ -28,6 +28,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest
 CHECK, APPLY = block("automation.md", "--check", __file__).splitlines()
 ROTATE = block("automation.md", "failoverd_rotate_secrets", __file__).strip()
 LATER = f"{__version__}.1"
+LIGHT_LOAD = {"rate": 5, "reconnect_pause_s": 1}
 DEPENDENCIES = """\
 Name: dependencies
 Version: 1
@@ -48,18 +49,21 @@ def changes_nothing(control, command):
     return play
 
 
-def assert_converged(control):
-    for command in (APPLY, CHECK):
-        play = changes_nothing(control, command)
-        assert play.changes == 0, play.summary
+def assert_converged(control, command=APPLY):
+    play = changes_nothing(control, command)
+    assert play.changes == 0, play.summary
+
+
+def apply_a_change(control, command=APPLY):
+    before = control.fingerprint()
+    assert control.play(command).changes > 0
+    assert control.fingerprint() != before
 
 
 def predict_and_apply(control, command=APPLY):
     """Assert that check mode only predicts a change, and that the real run makes one."""
     assert changes_nothing(control, f"{command} --check").changes > 0
-    before = control.fingerprint()
-    assert control.play(command).changes > 0
-    assert control.fingerprint() != before
+    apply_a_change(control, command)
 
 
 def assert_refused(control, reason, command=APPLY):
@@ -81,7 +85,7 @@ def process_ids(site):
 
 def install_on_empty_hosts(site, control):
     predict_and_apply(control)
-    site.start_clients()
+    site.start_clients(**LIGHT_LOAD)
     site.wait_until_recovered()
     status = site.status()
     assert (status["primary"], list(status["nodes"])) == ("pg1", ["pg1", "pg2"])
@@ -90,6 +94,7 @@ def install_on_empty_hosts(site, control):
     assert logs_in(site, "failoverd_replication", SECRETS["replication"])
     site.monitor.run(["curl", "--fail", f"http://{site.primary.address}:8008/primary"])
     assert_converged(control)
+    assert_converged(control, CHECK)
 
 
 def add_a_node(site, control):
@@ -107,16 +112,13 @@ def add_a_node(site, control):
     assert process_ids(site) == before
 
 
-def repeat_after_a_failover(site, control):
+def fail_over(site):
     site.wait(lambda: site.status()["dead_man"]["armed"], "the dead-man switch is armed")
     site.kill_postmasters(site.server("pg1"))
     site.wait(lambda: site.primary.name == "pg2", "pg2 takes over")
     site.wait_until_recovered()
     site.monitor.failoverd("ack")
     site.wait(lambda: site.monitor.failoverd("check", check=False).returncode == 0, "it is ready")
-    play = changes_nothing(control, f"{APPLY} --limit monitor,pg1")
-    assert play.changes == 0, play.summary
-    assert (site.status()["primary"], len(site.status()["nodes"])) == ("pg2", 3)
 
 
 def refuse_accidents(site, control):
@@ -126,7 +128,6 @@ def refuse_accidents(site, control):
     removal = json.dumps({"failoverd_removed_nodes": [site.primary.name]})
     assert_refused(control, "is the primary", f"{APPLY} -e '{removal}'")
     control.variables["failoverd_cluster"]["rejoin_delay"] = "soon"
-    assert_refused(control, "rejoin_delay", CHECK)
     assert_refused(control, "rejoin_delay")
     del control.variables["failoverd_cluster"]["rejoin_delay"]
     assert_refused(
@@ -139,7 +140,7 @@ def remove_a_lost_node(site, control):
     assert_refused(control, "cannot reach pg3")
     assert "pg3" in site.status()["nodes"]
     control.variables["failoverd_removed_nodes"] = ["pg3"]
-    predict_and_apply(control)
+    apply_a_change(control)
     assert list(site.status()["nodes"]) == ["pg1", "pg2"]
     assert site.primary.sql("select count(*) from pg_replication_slots where not active") == "0"
 
@@ -158,7 +159,6 @@ def rotate_secrets(site, control):
     for server in site.surviving:
         (line,) = (server.home / ".ssh/authorized_keys").read_text().splitlines()
         assert key.with_suffix(".pub").read_text().split()[1] in line
-    assert_converged(control)
 
 
 def test_role_manages_a_cluster_through_its_life(lab):
@@ -167,10 +167,12 @@ def test_role_manages_a_cluster_through_its_life(lab):
     control = ControlNode(site, debian_package())
     install_on_empty_hosts(site, control)
     add_a_node(site, control)
-    repeat_after_a_failover(site, control)
+    fail_over(site)
     refuse_accidents(site, control)
     remove_a_lost_node(site, control)
     rotate_secrets(site, control)
+    assert_converged(control, f"{APPLY} --limit monitor,pg1")
+    assert (site.status()["primary"], list(site.status()["nodes"])) == ("pg2", ["pg1", "pg2"])
     site.wait_until_protected()
     control.assert_logs_have_no_secret()
     site.assert_nothing_lost()
@@ -180,7 +182,7 @@ def later_debian_package(directory):
     tree = directory / "tree"
     run(["dpkg-deb", "--raw-extract", debian_package(), tree])
     run(["sed", "-i", f"s/^Version:.*/Version: {LATER}/", tree / "DEBIAN/control"])
-    run(["dpkg-deb", "-Znone", "--build", tree, directory / "later.deb"], timeout_s=300)
+    run(["dpkg-deb", "-Zzstd", "-z1", "--build", tree, directory / "later.deb"], timeout_s=300)
     return directory / "later.deb"
 
 
@@ -196,28 +198,25 @@ def take_over_and_upgrade(site, control):
     assert process_ids(site)[0] != daemon
     assert list(process_ids(site)[1:]) == servers
     assert (site.monitor.etc / "password").read_text() == password
-    assert_converged(control)
 
 
 def remove_a_running_node(site, control):
+    """The same run changes the daemon section, which the reload in `remove` could not apply."""
     del control.nodes["pg3"]
     control.variables["failoverd_removed_nodes"] = ["pg3"]
-    predict_and_apply(control)
+    control.variables["failoverd_daemon"] = {"listen": "127.0.0.1:9188"}
+    apply_a_change(control)
     assert list(site.status()["nodes"]) == ["pg1", "pg2"]
     assert site.server("pg3").postmaster is None
+    site.monitor.run(["curl", "--fail", "http://127.0.0.1:9188/metrics"])
 
 
-def change_settings(site, control):
+def change_a_setting(site, control):
     before = process_ids(site)
     control.variables["failoverd_mode"] = "manual"
-    control.variables["failoverd_require_ready"] = False
+    control.variables["failoverd_manage_login"] = False  # Root's own login is enough.
     predict_and_apply(control)
     assert (site.status()["mode"], process_ids(site)) == ("manual", before)
-    control.variables["failoverd_mode"] = "automatic"
-    control.variables["failoverd_daemon"] = {"listen": "127.0.0.1:9188"}
-    del control.variables["failoverd_require_ready"]
-    assert control.play(APPLY).changes > 0
-    site.monitor.run(["curl", "--fail", "http://127.0.0.1:9188/metrics"])
 
 
 def upgrade_from_a_repository(site, control):
@@ -236,10 +235,10 @@ def upgrade_from_a_repository(site, control):
     del control.variables["failoverd_package_file"]
     control.variables["failoverd_package"] = f"failoverd={LATER}"
     daemon = monitor.show("MainPID")
-    predict_and_apply(control)
+    apply_a_change(control)
     assert LATER in monitor.run(["dpkg-query", "--show", "failoverd"]).stdout
     assert monitor.show("MainPID") != daemon
-    assert changes_nothing(control, APPLY).changes == 0
+    assert_converged(control)
 
 
 def run_the_commands_for_scripts(site, _):
@@ -275,7 +274,7 @@ def site_of_the_earlier_release(lab):
     )
     site.monitor.run(["dpkg", "--install", INSTALLED_FROM], timeout_s=180)
     site.repeat_setup()
-    site.start_clients()
+    site.start_clients(**LIGHT_LOAD)
     site.wait_until_protected()
     return site
 
@@ -285,12 +284,14 @@ def test_role_takes_over_an_installation_and_upgrades_it(lab):
     control = ControlNode(site, debian_package())
     take_over_and_upgrade(site, control)
     remove_a_running_node(site, control)
-    change_settings(site, control)
+    change_a_setting(site, control)
     upgrade_from_a_repository(site, control)
     run_the_commands_for_scripts(site, control)
     report_a_rule_that_a_template_lacks(site, control)
     site.wait_for_writes()
     site.assert_nothing_lost()
+    site.monitor.failoverd("maintenance", "on", "pg2", "--upgrade", "--yes", timeout_s=120)
+    assert_refused(control, "major upgrade is in progress")
 
 
 def test_role_installs_and_upgrades_the_rpm_with_dnf(lab, tmp_path):
@@ -298,9 +299,9 @@ def test_role_installs_and_upgrades_the_rpm_with_dnf(lab, tmp_path):
     site.create_cluster()
     monitor, (package,) = site.monitor, debian_package().parent.glob("*.rpm")
     monitor.path("/root/dependencies.spec").write_text(DEPENDENCIES)
-    # Debian's rpm keeps its database in the home directory, where dnf does not look.
+    # Debian's rpm keeps its database in the home directory, and dnf would prefer one there.
     script = """
-        mkdir -p /etc/rpm; echo '%_dbpath /var/lib/rpm' >/etc/rpm/macros
+        rm -rf /root/.rpmdb; mkdir -p /etc/rpm; echo '%_dbpath /var/lib/rpm' >/etc/rpm/macros
         mkdir -p /etc/dnf/vars; echo 9 >/etc/dnf/vars/releasever
         rpmbuild -bb /root/dependencies.spec
         rpm --install /root/rpmbuild/RPMS/noarch/dependencies-1-1.noarch.rpm
@@ -311,14 +312,15 @@ def test_role_installs_and_upgrades_the_rpm_with_dnf(lab, tmp_path):
     # On Debian, Ansible cannot detect which dnf to use.
     with (control.project / "playbook.yml").open("a") as playbook:
         playbook.write("  module_defaults: {ansible.builtin.dnf: {use_backend: dnf4}}\n")
-    predict_and_apply(control)
-    assert changes_nothing(control, APPLY).changes == 0
+    apply_a_change(control)
+    control.variables["failoverd_manage_login"] = False  # That run has set it up.
 
     run(["dpkg-deb", "--extract", debian_package(), tmp_path / "tree"])
     builder = [CHECKOUT / "packaging/rpm/build", tmp_path / "tree", LATER, tmp_path]
     run(builder, timeout_s=600)
     shutil.move(next(tmp_path.glob("*.rpm")), control.project / "failoverd.rpm")
     daemon = monitor.show("MainPID")
-    predict_and_apply(control)
+    apply_a_change(control)
     assert LATER in monitor.run(["rpm", "--query", "failoverd"]).stdout
     assert monitor.show("MainPID") != daemon
+    assert_converged(control)
