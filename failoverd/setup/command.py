@@ -145,6 +145,8 @@ class Wanted:
     """Whether this run has already shown the hosts, and now only offers the keeper."""
     unanswered: list[str] = field(default_factory=list)
     """The questions at which the input had ended. A terminal reports that only once."""
+    unfinished_hosts: list[str] = field(default_factory=list)
+    """The hosts on which this run has skipped steps, or left them to the operator."""
 
     def say(self, text: str) -> None:
         """Print a message, on stderr if stdout is reserved for commands to paste."""
@@ -309,7 +311,8 @@ def _check_result(
 ) -> int:
     """Return the exit status of `failoverd check`, and say how to start a daemon if none runs."""
     status = _run_check(local, wanted, managers)
-    add_detail("ready", status == 0)
+    if not wanted.unfinished_hosts:  # A script takes this field to mean that every step is done.
+        add_detail("ready", status == 0)
     if not (has_added or _has_service(local) or daemon.status()):
         click.echo(f"Start it: failoverd -c {shlex.quote(str(wanted.file))} run")
     return status
@@ -443,6 +446,7 @@ def _set_up_servers(
     elif not by_hand:
         wanted.say("Everything is already set up.")
     if by_hand:
+        wanted.unfinished_hosts.extend(step.node for step in by_hand)
         click.echo("\n".join(_to_paste(by_hand, shells)))
     for note in (
         *_gate_cost(by_hand), *start_gate.reminders(gates),
@@ -636,6 +640,7 @@ def _reinstalled(
     if done := reinstall_safeguards(cluster, by_node, record, plan):
         wanted.say(f"\nChanged {hosts_of(done)}.")
         wanted.say(f"Everything else was skipped, because no server responds on {listed(down)}.")
+        wanted.unfinished_hosts.extend(down)
     return bool(done)
 
 

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from failoverd.changes import tracked
 from failoverd.config.models import Cluster
 from failoverd.setup import command, steps
 from failoverd.setup.findings import Found, Member, Server
@@ -43,3 +44,16 @@ def test_update_during_an_outage_does_not_stand_in_for_an_option(tmp_path, monke
     monkeypatch.setattr(command, "hosts_of", str)
     wanted = command.Wanted(**{"hosts": (), "file": file, **option})
     assert command._updated_survivors(wanted, print, daemon) == (not option)
+
+
+@pytest.mark.parametrize(("reinstalled", "details"), [([], {"ready": True}), (["sudo rules"], {})])
+def test_run_that_skips_steps_does_not_report_ready(tmp_path, monkeypatch, reinstalled, details):
+    monkeypatch.setattr(command, "reinstall_safeguards", lambda *_: reinstalled)
+    monkeypatch.setattr(command, "hosts_of", str)
+    monkeypatch.setattr(command, "_run_check", lambda *_: 0)
+    wanted = command.Wanted((), tmp_path / "config.yaml", start_gate=True)
+    stopped, record = Found(Shell(""), "pg1", ()), Record(Shell(""), str(tmp_path))
+    with tracked() as changes:
+        command._reinstalled(wanted, CLUSTER, [stopped], record, print)
+        command._check_result(wanted, record.local, (), None, has_added=True)
+    assert changes.details == details
