@@ -234,7 +234,7 @@ ROW, PLOT, LABEL = 72, 40, 20
 def last_hours(recent: RecentSeries, status: Status, incidents: Sequence[IncidentSummary]) -> str:
     """Draw charts of the last hours: test write latency, standby lag, and who was primary."""
     series: Mapping[str, Sequence[float | None]] = recent["series"]
-    write = ("Write check", series.get(WRITE, ()), 20.0, lambda ms: f"{ms:.0f} ms")
+    write = ("Test write", series.get(WRITE, ()), 20.0, lambda ms: f"{ms:.0f} ms")
     rows = [write] if WRITE in series else []
     rows += [(f"Lag of {n}", series[n], 1 << 20, size) for n in status["nodes"] if n in series]
     parts = [
@@ -253,7 +253,7 @@ def last_hours(recent: RecentSeries, status: Status, incidents: Sequence[Inciden
         parts.append(f'<rect class="outage" x="110" y="{top + 50}" width="3" height="12"/>')
         parts.append(_text("small", 119, top + 60, "writes were down"))
     return _svg(
-        "Charts of recent write check latency, replication lag and which node was the primary",
+        "Charts of recent test write latency, replication lag and which node was the primary",
         top + 66,
         parts,
     )

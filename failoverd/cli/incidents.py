@@ -85,7 +85,7 @@ def _incidents(obj: Context) -> Generator[_FromDaemon | _FromJournal]:
 
     cluster = only_cluster(obj.selected(configuration.clusters))
     directory = configuration.daemon.state_dir
-    click.echo(f"The daemon is not running. Reading its journal in {directory}.", err=True)
+    click.echo(f"The daemon is not running. Reading its history in {directory}.", err=True)
     try:
         with read_only(directory) as journal:
             yield _FromJournal(IncidentReader(journal), cluster)

@@ -106,7 +106,7 @@ def confirm_fenced(
         body |= overrule_fields(reason)
     click.echo(
         f"If {subject} still accepts writes, there will be two primaries and data will be lost.\n"
-        f"Reason to be recorded: {reason}"
+        f"Your reason: {reason}"
     )
     if not obj.yes:
         require_terminal()
@@ -379,8 +379,7 @@ def _say_what_would_be_done(status: Status, to: str | None, *, accepts_loss: boo
     # An older daemon does not report the candidate.
     if outlook.get("candidate", to) != to:
         click.echo(
-            f"  {to} is not the best candidate for promotion. failoverd will check that it is"
-            " eligible."
+            f"  {to} is not the best standby to promote. failoverd will check that it is eligible."
         )
 
 

@@ -49,7 +49,7 @@ def hold_primary(obj: Context, node: str, purpose: str, reason: str) -> None:
         elif name not in hold["detached"]:
             click.echo(f"Warning: {name} is not a running standby, and was not detached.")
             if purpose == "restore":
-                click.echo("Start it before the restore, or it may be no way back.")
+                click.echo("Start it before the restore, or you may lose its present data.")
         elif lacks := hold["lacking_bytes"].get(name):
             click.echo(f"Warning: {name} is detached, but lacks the last {size(lacks)} of WAL.")
         else:

@@ -71,4 +71,4 @@ def reload_warning(status: Status, configuration: Configuration) -> str:
     receivers = strict_receivers(to_policy(cluster, configuration.daemon), NodeName(primary))
     if len(receivers - absent) >= cluster.synchronous_count:
         return ""
-    return f"Commits on {primary} will wait, because too few receivers are streaming for `strict`"
+    return f"Commits on {primary} will wait, because too few standbys or keepers are streaming"

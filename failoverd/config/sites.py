@@ -13,7 +13,8 @@ def check_sites(name: str, cluster: models.Cluster, daemon: Daemon) -> Iterator[
     at: Place = ("clusters", name)
     sites = sorted({node.site for node in cluster.nodes.values() if node.site})
     for node in (n for n, section in cluster.nodes.items() if sites and not section.site):
-        yield (*at, "nodes", node), f"other nodes have a site; write site: {sites[0]}, or another"
+        problem = "this node has no site, but other nodes have one"
+        yield (*at, "nodes", node), f"{problem}; write its site, such as site: {sites[0]}"
     for number, target in enumerate(cluster.redirect):
         known = sites if target.virtual_ip else [*sites, *filter(None, [daemon.site])]
         if target.site is not None and target.site not in known:

@@ -322,7 +322,7 @@ def electing(
     if resumed := logical_slots.interrupted_copy(state, machine):
         return resumed
     if predates_freeze(state, machine):
-        why = f"{state.proof.node} could have restarted before its standbys were detached"
+        why = f"{state.proof.node} could have restarted before its standbys were disconnected"
         return fence_again(state.proof.node, machine, policy, why)
     election = final_election(machine.incident, machine, policy, state.proof, state.frozen)
     to_retry = more_advanced_standbys(state, election, machine, policy)

@@ -252,7 +252,7 @@ class DeadManRenewal:
         if arming.can_prove and arming.names == self._names:
             self.renewals = after_unwatched_answer(self.renewals, at)
             if is_watcher_missing(self.renewals, at):
-                self._note_lost(arming, "its watcher is not seen running")
+                self._note_lost(arming, "its service on the host is not seen running")
 
     def _note_lost(self, arming: Arming, why: str) -> None:
         self._report(arming, RenewalResult.REFUSED, why)

@@ -368,7 +368,7 @@ class Supervisor:
             if refusal is not None or await self._step(command, group):
                 return refusal
         if self._journaled.leads:
-            return "the journal cannot be written, so nothing was done"
+            return "failoverd cannot save its state, so nothing was done"
         return f"nothing was done: {self.leadership.standing.sentence}"
 
     def _lead(self, shared: Machine | None, group: asyncio.TaskGroup) -> None:
@@ -528,7 +528,7 @@ class Supervisor:
                     f"the journal cannot be written; all actions are suspended: {error}",
                     cluster=self.name,
                 )
-            return JournalWritten(f"the journal cannot be written: {error}", clock.monotonic())
+            return JournalWritten(f"failoverd cannot save its state: {error}", clock.monotonic())
         if failing:
             log.logger().warning("failoverd's journal can be written again", cluster=self.name)
         return JournalWritten("", clock.monotonic())

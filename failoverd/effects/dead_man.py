@@ -68,7 +68,7 @@ async def arm(effect: ArmDeadMan, context: EffectContext) -> DeadManArmed:
     if answer.field("lease"):
         witnesses = effect.standbys.intersection(answer.fields.get("witness", ()))
         if not witnesses:
-            raise attempt.not_done("the host named no witness")
+            raise attempt.not_done("the host named no standby to rely on")
     sentence = "; ".join(
         (f"Armed the dead-man switch on {effect.node}", *answer.fields.get("refused", ()))
     )

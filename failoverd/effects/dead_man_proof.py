@@ -76,12 +76,12 @@ async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
         await _check_views(arming, attempt)
     await _wait_for_expiry(expiry, effect, attempt)
     if problem := await _undetached_witness(arming, attempt):
-        raise NoProof(f"{problem}, so it may have vouched for the old primary")
+        raise NoProof(f"{problem}, so it may have kept the old primary running")
     if is_watched and context.boottime() >= watched_until(arming, context.renewals):
         await _check_views(arming, attempt)
     sentence = (
         "it is down, or its dead-man switch has stopped it, because failoverd and"
-        f" {listed(sorted(arming.standbys))} no longer renew its lease"
+        f" {listed(sorted(arming.standbys))} no longer keep it running"
     )
     return outside_proof(ProofKind.DEAD_MAN_EXPIRED, attempt, context.monotonic(), sentence)
 
@@ -106,9 +106,7 @@ async def _check_views(arming: Arming, attempt: Attempt) -> None:
     session holds. Raises NoProof otherwise.
     """
     if not arming.marker:
-        raise _unusable(
-            "the watcher of the node's dead-man switch has not been seen running lately"
-        )
+        raise _unusable("the node's dead-man switch has not been seen running lately")
 
     async def check(standby: Attempt) -> str:
         deadline = standby.context.monotonic() + REPLAYED_WITHIN_S
@@ -137,7 +135,7 @@ async def _detached_since(arming: Arming, attempt: Attempt) -> Mapping[NodeName,
     deadline = context.boottime() + FROZEN_WITHIN_S
     while problem := await _undetached_witness(arming, attempt):
         if context.boottime() >= deadline:
-            raise NoProof(f"{problem}, so it may still vouch for the old primary")
+            raise NoProof(f"{problem}, so it may still keep the old primary running")
         await asyncio.sleep(LOOK_EVERY_S)
     now = context.boottime()
     return {name: context.frozen_at.get((name, attempt.epoch), now) for name in arming.standbys}
@@ -160,7 +158,7 @@ async def _undetached_witness(arming: Arming, attempt: Attempt) -> str:
         if not answer.ok:
             return f"{name} is not responding"
         if not answer.row["frozen"]:
-            return f"{name} is not detached from the old primary"
+            return f"{name} is not disconnected from the old primary"
     for name, answer in zip(names, answers, strict=True):
         attempt.runs.add_sql(
             name, IS_DETACHED, answer.look, f"frozen=True marked={answer.row['marked']}"

@@ -143,7 +143,7 @@ def _why_skip(rung: AnyRung, effect: Fence, attempt: Attempt) -> str:
     arming = attempt.context.arming
     is_armed = arming is not None and arming.can_prove and arming.node == attempt.name
     if isinstance(rung, models.DeadMan) and effect.mode is StopMode.FAST and is_armed:
-        return "its lease is renewed during a clean stop"
+        return "it does not interrupt a clean stop"
     if not isinstance(rung, (Agent, OwnCommand)):
         return ""
     time_left_s = _time_before_dead_man_s(attempt)

@@ -51,7 +51,7 @@ async def write_record(effect: WriteRecord, context: EffectContext) -> RecordWri
     attempt.done(await attempt.act_now("record", context.limits.freeze_s, **arguments))
     peers = listed(sorted(effect.peers), "no other node")
     return RecordWritten(
-        attempt.evidence(f"Recorded on {effect.node} that it is the primary of {peers}")
+        attempt.evidence(f"Noted on {effect.node} that it is the primary of {peers}")
     )
 
 

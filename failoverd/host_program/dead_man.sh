@@ -79,7 +79,7 @@ find_witnesses() {
 	)
 	printf '%s\n' "$answers"
 	WITNESSES=$(printf '%s\n' "$answers" | sed -n 's/^witness=//p' | tr '\n' ' ')
-	[ -n "$WITNESSES" ] || give_up_arming "no standby can vouch for the primary: $(first_line "${answers#refused=}")"
+	[ -n "$WITNESSES" ] || give_up_arming "the primary's host can rely on no standby: $(first_line "${answers#refused=}")"
 }
 
 # The earlier lease has lost its markers or its witnesses. It could stop the primary, but prove
@@ -113,7 +113,7 @@ arm_lease() {
 	send_event load "$FD_sent"
 	wait_for 300 0.02 watches_in_session || {
 		release_lease || :
-		not_done not_armed "the dead-man switch is not working: ${WHY_NOT:-its watcher has no connection to the server}"
+		not_done not_armed "the dead-man switch is not working: ${WHY_NOT:-it has no connection to the server}"
 	}
 	disarm_older_release
 }

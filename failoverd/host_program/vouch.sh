@@ -89,7 +89,7 @@ judge_peer() {
 	elif [ "$3" -gt "$FD_timeline" ]; then
 		PEER_PROBLEM="$1 is on the later timeline $3"
 	else
-		case ${6-} in failoverd_frozen_*) PEER_PROBLEM="$1 is frozen for a failover" && return 1 ;; esac
+		case ${6-} in failoverd_frozen_*) PEER_PROBLEM="$1 is disconnected for a failover" && return 1 ;; esac
 		read_position "$4"
 		[ "$3" != "$FD_timeline" ] || PEER_BYTES=$BYTES
 		return 0

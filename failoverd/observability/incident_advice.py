@@ -177,8 +177,8 @@ def _manual_step(step: StepDone, old: str, new: str, records: TimedEntries) -> s
         case ProcedureStep.REPOINT:
             others = listed(other_standbys(records, old), "the other standbys")
             return (
-                f"Check in `failoverd status` that {new} is streaming to {others}. If a standby has"
-                " diverged, run `failoverd rejoin` with its name."
+                f"Check in `failoverd status` that {new} is streaming to {others}. If a standby"
+                " cannot follow it, run `failoverd rejoin` with its name."
             )
         case ProcedureStep.REJOIN if missing_data(records):
             return f"Do not start {old} by hand. Once the data is saved: `failoverd rebuild {old}`."

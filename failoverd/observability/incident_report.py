@@ -124,6 +124,7 @@ _TITLES = {
     STANDBY_RESTARTED: "Restart",
     RESTART_FAILED: "Failed restart",
 }
+_RESULTS = {UNDER_WAY: "under way", SPLIT_BRAIN: "split brain", "reverted": "undone"}
 
 
 def line(cluster: str, number: Number, records: TimedEntries) -> IncidentWithTimeline:
@@ -190,7 +191,7 @@ def title(cluster: str, number: Number, records: TimedEntries) -> str:
     if head["outcome"] in _TITLES:
         return f"{_TITLES[head['outcome']]} {number} of cluster {cluster}"
     called = _TITLES.get(head["trigger"], "Incident")
-    result = "blocked" if head["blocked"] else head["outcome"].replace("_", " ")
+    result = "blocked" if head["blocked"] else _RESULTS.get(head["outcome"], head["outcome"])
     return f"{called} {number} of cluster {cluster}: {result}"
 
 

@@ -96,4 +96,4 @@ def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iter
     if entry.ends_outage and not (entry.restarts or entry.adopted):
         yield f"{old} accepts writes again"
     if entry.election is not None and entry.election.candidate is not None:
-        yield f"{entry.election.candidate} is elected"
+        yield f"{entry.election.candidate} is chosen"

@@ -430,7 +430,7 @@ def _disk_problems(machine: Machine, policy: Policy, ongoing: Ongoing) -> Iterat
 
 def _journal_problems(machine: Machine) -> Iterator[Problem]:
     if machine.view.is_journal_disk_full:
-        sentence = "The disk of failoverd's journal is full."
+        sentence = "The disk of failoverd's state_dir is full."
         hint = "Free space on failoverd's own host. `failoverd check` names the directory."
         yield Problem(Kind.DISK_FULL, Level.CRITICAL, sentence, hint=hint)
 
@@ -684,7 +684,7 @@ def _safeguard_problems(machine: Machine, policy: Policy) -> list[Problem]:
             continue
         has_other_fix = look.code in (HOST_KEY, NO_HOST_KEY, BECOME)
         if look.outcome is Outcome.MISCONFIGURED and not has_other_fix:
-            found.append((node, f"failoverd's SSH key or host program does not work on {node}."))
+            found.append((node, f"failoverd's SSH key or its program does not work on {node}."))
         elif gate is not None and (_has_working_primary(machine) or node == machine.memory.primary):
             found += [
                 (node, missing_text(part, node)) for part in Safeguard if part in gate.missing

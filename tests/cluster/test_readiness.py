@@ -161,7 +161,7 @@ def test_standby_left_frozen_is_detected_and_fixed(checked):
         "select pg_reload_conf();",
     )
     finding = checked.detect_and_fix("streaming", "pg2")
-    assert "an earlier failover left it detached" in finding["sentence"]
+    assert "an earlier failover left it disconnected" in finding["sentence"]
 
 
 def test_rejected_local_superuser_connection_is_detected(checked):

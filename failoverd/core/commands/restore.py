@@ -41,8 +41,8 @@ def why_not_to_hold(machine: Machine, command: events.OperatorHolds, policy: Pol
         streams = server is not None and server.streams
         if command.purpose is HoldPurpose.UPGRADE and not streams:
             return (
-                f"{other} is not streaming, so it would be no way back. To upgrade anyway, first:"
-                f" failoverd maintenance on {shell_word(other)}"
+                f"{other} is not streaming, so you could not return to it if the upgrade fails."
+                f" To upgrade anyway, first: failoverd maintenance on {shell_word(other)}"
             )
     return None
 

@@ -62,7 +62,7 @@ def _unknown_receivers_text(machine: Machine, node: NodeName) -> str:
     is_unseen = machine.view.server(primary) is None and machine.diagnosis not in SEEN_DEAD
     if machine.memory.promise is None or not is_unseen:
         return ""
-    return f"{primary} cannot be queried. If {node} is its last receiver, commits would hang"
+    return f"{primary} cannot be queried. If only {node} confirms its commits, they would hang"
 
 
 def _is_passive(machine: Machine, policy: Policy) -> bool:

@@ -7,7 +7,11 @@ from failoverd.text import listed
 
 SET_ASIDE_FIX = "inspect that WAL for lost commits with pg_waldump, then delete it"
 
-_STATE_WORDS = {KeeperState.CONNECTING: "is not connected", KeeperState.GAP: "has a gap"}
+_STATE_WORDS = {
+    KeeperState.DETACHED: "is disconnected",
+    KeeperState.CONNECTING: "is not connected",
+    KeeperState.GAP: "has a gap",
+}
 
 
 def keeper_state_text(report: KeeperReport) -> str:

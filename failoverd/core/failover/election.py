@@ -99,7 +99,7 @@ def eligible_position(
     if frozen is None and server.received_lsn is None:
         return "does not report its WAL position"
     if frozen is not None and detached is None:
-        return memory.forked.get(report.name, "was not detached from the old primary")
+        return memory.forked.get(report.name, "was not disconnected from the old primary")
     return position_on_history(report, memory, detached, divergence)
 
 

@@ -145,7 +145,7 @@ def _block_automatic_failover(
     if incident.trigger is not Trigger.AUTOMATIC:
         return None
     if not machine.memory.seen_healthy:
-        why = "failoverd has never seen this primary healthy, so it cannot diagnose the failure"
+        why = "failoverd has never seen this primary healthy, so it cannot assess the failure"
         return block(BlockReason.NEVER_SEEN_HEALTHY, why, now)
     limited = _refused_by_rate_limit(machine, now, policy)
     if limited is None or policy.cooldown_mode is CooldownMode.STRICT:

@@ -346,7 +346,7 @@ def state_dir(survey: Survey) -> Check | None:
         )
     if survey.view.journal_failing:
         return fails(
-            "failoverd will not act, even to fail over, until it can record its actions again:"
+            "failoverd will not act, even to fail over, until this is fixed:"
             f" {survey.view.journal_failing}",
             here(
                 f"df -h {shell_word(own.state_dir)}",
@@ -362,8 +362,8 @@ def state_dir(survey: Survey) -> Check | None:
     free = own.state_free_bytes
     if free is None or free >= STATE_DIR_WARN_BYTES:
         return passes("failoverd can write its journal")
-    message = f"only {size(free)} free in {own.state_dir}, where failoverd writes its journal"
-    grow = here("enlarge that file system: once it is full, only a few failovers can be recorded")
+    message = f"only {size(free)} free in {own.state_dir}, where failoverd saves its state"
+    grow = here("enlarge that file system: once it is full, only a few failovers are possible")
     return (
         fails(message, grow)
         if free < STATE_DIR_FAIL_BYTES

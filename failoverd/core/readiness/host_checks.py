@@ -194,7 +194,7 @@ def epoch_kept(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
     if directory := host.full_directory:
         return fails(
             f"the disk of {directory} is full, and failoverd has too few usable spare files there:"
-            " it may be unable to fence, detach or start this node",
+            " it may be unable to fence, disconnect or start this node",
             _free_space(node, directory),
         )
     if directory := host.directory_on_spares:

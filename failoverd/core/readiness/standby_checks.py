@@ -86,7 +86,7 @@ def _detached(node: NodeName, server: ServerFacts) -> Check | None:
     if not server.primary_slot_name.startswith(FROZEN_SLOT):
         return None
     return fails(
-        "this standby is not replicating, because an earlier failover left it detached from"
+        "this standby is not replicating, because an earlier failover left it disconnected from"
         " the primary",
         as_postgres(
             node,

@@ -144,8 +144,8 @@ def _why_missing_wal_does_not_fit(node: NodeName, machine: Machine) -> str:
 def why_journal_is_unreliable(machine: Machine) -> str:
     """Return why failoverd may be unable to journal a failover, and so to begin it, or ""."""
     if machine.view.journal_failing:
-        return "failoverd cannot write its journal"
-    return "the disk of failoverd's journal is full" if machine.view.is_journal_disk_full else ""
+        return "failoverd cannot save its state"
+    return "the disk of failoverd's state_dir is full" if machine.view.is_journal_disk_full else ""
 
 
 def _despite_acknowledgement(machine: Machine, now: Now, policy: Policy) -> Response | None:

@@ -95,7 +95,7 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
                 machine, arming.node, f"the host of {arming.node} was rebooted", now
             )
         case Observed() if arming is not None and (witness := _unmarked_witness(machine, arming)):
-            why = f"{witness} lacks its marker, as when {arming.node} is overloaded and drops it"
+            why = f"{witness} no longer shows it as armed, as when {arming.node} is overloaded"
             machine = lose_dead_man(machine, arming.node, why, now)
         case _:
             pass
@@ -277,7 +277,10 @@ def after_late_thaw(node: NodeName, machine: Machine, policy: Policy) -> State:
         case Fencing(confirmed=None) if node in standbys_counted_on(state, machine):
             return replace(state, attempt=state.attempt + 1)
         case Electing(proof=proof) if proof.kind is ProofKind.DEAD_MAN_EXPIRED:
-            why = f"{node} was attached again while failoverd waited for the dead-man switch"
+            why = (
+                f"{node} was reconnected to {proof.node}, which may have kept the dead-man switch"
+                f" from stopping {proof.node}"
+            )
             return fence_again(proof.node, machine, policy, why, attempt=1)
         case _:
             return state
@@ -432,7 +435,7 @@ def lost_until_it_ends(machine: Machine, policy: Policy, election: Election | No
     return election.loss.lost_bytes + int(machine.memory.peak_wal_rate * ends_within_s)
 
 
-_NO_WITNESS = "no standby is available as a witness"
+_NO_WITNESS = "the switch has no standby to rely on"
 _NO_STANDBY = "no standby with a unique application_name is streaming from the primary"
 
 
@@ -522,7 +525,7 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
     if is_starting or needs_dead_man_disarmed(machine):
         return f"{primary} is being restarted"
     if _holds_shutdown_open(machine):
-        return f"the shutdown of {primary} is waiting for the session of its watcher"
+        return f"the shutdown of {primary} is waiting for the switch's own session"
     match machine.state:
         case Paused(by=by):
             return f"failoverd is paused by {by}"
@@ -532,7 +535,7 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
         case Reverting(restart=restarts) if restarts or not (
             machine.dead_man and machine.dead_man.lease
         ):
-            return "a failover is being reverted"
+            return "a failover is being undone"
         case Blocked(returns_to=None) if not _must_keep_marked_switch(machine):
             return "no standby would take over now"
         case Suspect() if _is_lag_unknown(machine, policy):

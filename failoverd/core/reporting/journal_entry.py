@@ -512,7 +512,7 @@ def _bookkeeping_text(before: Machine, event: events.Event, after: Machine) -> s
     """Describe a step that is journaled although it has no news for an operator."""
     if isinstance(event, events.Replied):
         action = traits_of(event.effect).description.format(node=effects.node_of(event.effect))
-        return f"Recorded the reply to the request to {action}."
+        return f"Noted the reply to the request to {action}."
     names, was, now = (*_DURABLE_MEMORY, "peak_wal_rate"), before.memory, after.memory
     return learnt_text([name for name in names if getattr(was, name) != getattr(now, name)])
 
@@ -659,7 +659,7 @@ def _synchronous_text(before: Machine, after: Machine, policy: Policy) -> str:
     if not now.lowers:
         return f"{change}."
     if is_strict(after, policy):
-        return f"{change}, fewer receivers than before."
+        return f"{change}, which is a shorter list than before."
     return (
         f"{change}, because a synchronous standby is unavailable. If the primary fails before"
         " another standby has caught up, acknowledged commits may be lost."

@@ -88,7 +88,7 @@ def pending_relax(machine: Machine, policy: Policy) -> Iterator[str]:
         elif required is None and server.sync_waiters:
             yield f"commits on {primary} wait until its checkpointer has read the new setting"
         elif server.sync_waiters and not _receivers_keep_up(machine, required):
-            yield f"commits on {primary} still wait for a stalled receiver"
+            yield f"commits on {primary} still wait for a stalled standby or keeper"
     elif (
         not required
         or required.count < policy.synchronous_count

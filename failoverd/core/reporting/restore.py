@@ -110,7 +110,7 @@ def hold_lines(machine: Machine, hold: PrimaryHold, policy: Policy) -> list[str]
         else:
             lines.append(cancel)
     lines += (
-        f"{node} is not running, so it is no way back. Start it yourself."
+        f"{node} is not running. Start it yourself, or you cannot return to its data."
         for node in sorted(policy.nodes.keys() - {hold.node})
         if machine.view.report(node).fresh.outcome is Outcome.REFUSED and not machine.kept_out(node)
     )

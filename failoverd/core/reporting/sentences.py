@@ -451,7 +451,7 @@ def _reverting_message(state: states.Reverting) -> Message:
             f"{state.primary} stays stopped, because WAL that it wrote is missing from its disk:"
             f" {as_sentence(state.why)}"
         )
-    text = f"Reverting to {state.primary} as the primary: {as_sentence(state.why)}"
+    text = f"Returning to {state.primary} as the primary: {as_sentence(state.why)}"
     if not state.guard_owed:
         return Message(text, "Restoring the settings of its standbys.")
     return Message(text, f"Restarting {state.primary}." if state.restart else "")
@@ -466,7 +466,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "slots_wait_for": "the standbys that failover slots wait for",
     "seen_healthy": "that the primary was healthy",
     "is_presumed": "whether the primary is only presumed",
-    "highest_epoch": "the number of the latest failover that is recorded on the database hosts",
+    "highest_epoch": "the number of the latest failover that the database hosts know of",
     "calibrations": "that failoverd can see a server's PostgreSQL processes over SSH",
     "standby_timelines": "a standby's timeline",
     "lacking_data": "which standbys lack table data",
@@ -500,7 +500,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
 def learnt_text(names: list[str]) -> str:
     """Return a sentence that lists which facts about the cluster were newly recorded."""
     facts = ", ".join(_MEMORY_FIELDS.get(name, name) for name in names)
-    return f"Recorded {facts or 'the pending work and its timers'}."
+    return f"Noted {facts or 'the pending work and its timers'}."
 
 
 def observation_lines(view: ClusterView, at: Instant) -> tuple[str, ...]:

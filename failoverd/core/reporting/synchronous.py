@@ -155,7 +155,7 @@ def strict_warning(machine: Machine, policy: Policy) -> str:
     count = sum(s.streams and s.application_name.lower() in names for s in server.senders)
     if count >= policy.synchronous_count or lacks_synchronous_standbys(machine):
         return ""
-    return f"Commits on {primary} will wait, because too few receivers are streaming"
+    return f"Commits on {primary} will wait, because too few standbys or keepers are streaming"
 
 
 def relaxation_end_text(before: Machine, after: Machine, policy: Policy) -> str:

@@ -25,7 +25,7 @@ def release_commits(plan: StepPlan, obstacle: str, node: NodeName) -> StepPlan:
     is_passive = (machine.paused_by is not None and not machine.in_procedure) or mode_of(
         machine, policy
     ) is Mode.OBSERVE
-    summary = "Unless a receiver can come back soon, allow asynchronous commits."
+    summary = "Unless replication can resume soon, allow asynchronous commits."
     if is_strict(machine, policy) and not (is_passive or machine.view.journal_failing):
         command = events.OperatorRelaxes("", WallTime(plan.now.wall + RELAX_S))
         return plan.run(obstacle, summary, command, _RISK)

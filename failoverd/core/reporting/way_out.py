@@ -208,7 +208,7 @@ def _repair_own_host(plan: StepPlan) -> StepPlan | None:
     if view.journal_failing:
         summary = "Repair the disk of failoverd's state_dir."
         step = NextStep(Action.REPAIR_ACCESS, summary, detail=error_detail(view.journal_failing))
-        return plan.then("failoverd cannot write its journal", step)
+        return plan.then("failoverd cannot save its state", step)
     if view.our_network_down:
         step = NextStep(Action.REPAIR_ACCESS, "Repair the network of failoverd's host.")
         return plan.then("the network of failoverd's host is down", step)

@@ -69,10 +69,10 @@ TRAITS: Mapping[type[effects.Effect], EffectTraits] = {
         "read the settings of {node}",
         Queue.SETTINGS, Awaited.UNTIL_ELECTION, Starts.NEVER),
     effects.Freeze: EffectTraits(
-        "detach {node} from the old primary",
+        "disconnect {node} from the old primary",
         Queue.SETTINGS, Awaited.UNTIL_ELECTION, Starts.NEVER),
     effects.FreezeKeeper: EffectTraits(
-        "detach the keeper from {node}",
+        "disconnect the keeper from {node}",
         Queue.NONE, Awaited.BY_STATE, Starts.NEVER),
     effects.Thaw: EffectTraits(
         "restore the replication settings of {node}",
@@ -147,7 +147,7 @@ TRAITS: Mapping[type[effects.Effect], EffectTraits] = {
         "open or close the start gate of {node}",
         Queue.GATE, Awaited.BY_JOB, Starts.NEVER),
     effects.WriteRecord: EffectTraits(
-        "record on its host that {node} is the primary",
+        "note on its host that {node} is the primary",
         Queue.DEAD_MAN, Awaited.BY_JOB, Starts.NEVER),
     effects.Refresh: EffectTraits(
         "update the slot limit or the password file of {node}",

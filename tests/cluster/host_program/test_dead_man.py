@@ -290,7 +290,7 @@ async def test_arming_that_took_too_long_releases_the_lease_it_has_unmarked(gate
 async def test_frozen_or_promoted_standby_is_refused_as_a_witness(gated, standby):
     assert (await host_client(standby).act("freeze")).done
     frozen = await gated.try_to_arm(standby)
-    assert (frozen.done, frozen.field("refused")) == (False, "pg2 is frozen for a failover")
+    assert (frozen.done, frozen.field("refused")) == (False, "pg2 is disconnected for a failover")
     postgres.sql(standby, "select pg_promote();")
     promoted = await gated.try_to_arm(standby)
     assert (promoted.done, promoted.field("refused")) == (False, "pg2 is a primary")

@@ -186,7 +186,7 @@ async def test_primary_is_held_if_its_peer_is_frozen_or_promoted(gated, standby)
     await gated.record(standby)
     postgres.stop(gated.server)
     assert (await host_client(standby).act("freeze")).done
-    assert "pg2 is frozen for a failover" in refusal(gated)
+    assert "pg2 is disconnected for a failover" in refusal(gated)
     postgres.sql(standby, "select pg_promote();")
     assert "pg2 is a primary" in refusal(gated)
     postgres.stop(standby)

@@ -24,7 +24,7 @@ def test_failover_waits_until_journal_is_writable(lab):
     before = probe_count(lab)
     w.wait(lambda: probe_count(lab) >= before + 9, 60, "pg1 is probed 9 more times")
     status = w.status()
-    assert "journal cannot be written" in status["journal_failing"]
+    assert "cannot save its state" in status["journal_failing"]
     assert status["diagnosis"] == "blind"
     assert not status["nodes"]["pg1"]["up"]
     assert w.failovers_begun() == 0
@@ -38,7 +38,7 @@ def test_failover_waits_until_journal_is_writable(lab):
 def test_command_is_refused_while_journal_is_full(lab):
     w = watched(lab, synchronous=False, rate=50, prepare=small_state_directory)
     fill(w)
-    assert "journal" in ask_in_vain(w)
+    assert "cannot save its state" in ask_in_vain(w)
     w.wait(lambda: w.status()["journal_failing"], 15, "the status says so")
     assert w.status()["state"] == "watching"
     assert w.status()["diagnosis"] == "blind"

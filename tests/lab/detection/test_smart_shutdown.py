@@ -147,4 +147,4 @@ def test_watcher_of_an_earlier_release_does_not_hold_the_shutdown_open(lab):
 
     site.wait_for_writes(WRITES_RETURN_WITHIN_S)
     site.assert_nothing_lost()
-    assert "is waiting for the session of its watcher" in site.monitor.log_text
+    assert "is waiting for the switch's own session" in site.monitor.log_text

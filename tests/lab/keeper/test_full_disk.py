@@ -39,7 +39,7 @@ def test_full_disk_of_the_journal_is_reported_until_space_is_freed(lab):
     fill(site, STATE)
     site.wait(lambda: site.status()["verdict"]["level"] == "critical", "status is critical", 8)
     screen = site.monitor.failoverd_output("status")
-    assert "journal is full" in screen
+    assert "state_dir is full" in screen
     assert "would take over" not in screen
     site.monitor.run(["rm", f"{STATE}/filling"])
     resize(site, STATE, 1500)

@@ -92,5 +92,5 @@ def test_primary_survives_the_monitor_after_its_standby_began_to_refuse_new_conn
     primary, (standby,) = site.primary, site.standbys
     with primary_unharmed(site, then_s=15):
         lab.network.reject(primary, standby, 5432)
-        site.wait(lambda: "can vouch" in site.status()["dead_man"]["why"], "it is disarmed", 90)
+        site.wait(lambda: "rely on no" in site.status()["dead_man"]["why"], "it is disarmed", 90)
         site.power_off(site.monitor)

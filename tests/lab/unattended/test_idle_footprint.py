@@ -85,7 +85,7 @@ def test_idle_cluster_notices_a_hanging_commit_and_a_password_that_locks_out_the
     site.wait(lambda: site.status()["dead_man"]["armed"], "the switch is armed")
     time.sleep(50)  # By now, the watcher's next test would end at the password prompt.
     primary.sql("alter role failoverd_replication password 'changed'")
-    site.wait(lambda: "can vouch" in site.status()["dead_man"]["why"], "it is disarmed", 90)
+    site.wait(lambda: "rely on no" in site.status()["dead_man"]["why"], "it is disarmed", 90)
 
 
 @pytest.mark.parametrize("keeper", [False, True], ids=["plain", "keeper"])

@@ -302,7 +302,7 @@ class Daemon:
         yield 0.002
         if self.journal_fails:
             return JournalWritten(
-                "the journal cannot be written: no space left", Instant(self.monotonic())
+                "failoverd cannot save its state: no space left", Instant(self.monotonic())
             )
         text, at = dumps(replace(machine, view=ClusterView({}))), self.now().wall
         if self.store is not None:

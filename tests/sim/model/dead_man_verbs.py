@@ -74,7 +74,7 @@ def _lease_mode(host: Host) -> str:
 def _arm_lease(world: World, watcher: Watcher, lease: Lease, act: Act) -> Steps:
     host = watcher.host
     if not lease.witnesses:
-        return Answer(NOT_DONE, "no standby can vouch for the primary")
+        return Answer(NOT_DONE, "the primary's host can rely on no standby")
     if act.epoch < watcher.epoch:
         return Answer(STALE_EPOCH, f"epoch {act.epoch} is older than {watcher.epoch}")
     if host.uptime(world.now) >= act.sent + act.ttl_s or host.disk_full:
@@ -86,8 +86,8 @@ def _arm_lease(world: World, watcher: Watcher, lease: Lease, act: Act) -> Steps:
     if host.watcher is not watcher:
         return None
     if watcher.lease != lease or watcher.shown is None:
-        world.release_lease(host, "its watcher has no connection to the server")
-        return Answer(NOT_DONE, "its watcher has no connection to the server")
+        world.release_lease(host, "it has no connection to the server")
+        return Answer(NOT_DONE, "it has no connection to the server")
     world.log(host.name, f"its lease is armed by {act.owner}, {lease.mode}, for {lease.witnesses}")
     fields = older_switch.armed_fields(host, lease.name, is_marked=lease.mode != "bare")
     fields |= {"lease": True, "witness": lease.witnesses, "supervised": lease.mode == "supervised"}

@@ -180,7 +180,7 @@ def _may_act(world: World, host: Host, act: Act) -> Answer | None:
         return Answer(EXPIRED, "the look that led here is too old")
     seen = (Epoch(host.epoch), host.owner)
     if not admits(seen, (Epoch(act.epoch), act.owner)):
-        return Answer(STALE_EPOCH, f"epoch {act.epoch} of {act.owner} comes after {seen}")
+        return Answer(STALE_EPOCH, f"incident {act.epoch} of {act.owner} is older than {seen}")
     if act.epoch or host.owner or (act.claims and host.watcher is not None):
         host.epoch, host.owner = act.epoch, act.owner
     world.happened("acts", act)

@@ -45,7 +45,7 @@ def arm(world: World, host: Host, act: Act) -> Steps:
     yield world.random.uniform(0.05, 0.3)
     if not host.server.serving(world.now):
         switch.is_running, switch.status = False, "disarmed"
-        return Answer(NOT_DONE, "its watcher has no connection to the server")
+        return Answer(NOT_DONE, "it has no connection to the server")
     world.log(host.name, f"its older switch is armed by {act.owner}")
     return Answer(DONE, fields=armed_fields(host, name, is_marked=name in world.views(host.server)))
 

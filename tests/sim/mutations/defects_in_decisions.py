@@ -123,7 +123,7 @@ ELECTION = of(
     ),
     (
         "unfrozen-candidate",
-        '        return memory.forked.get(report.name, "was not detached from the old primary")\n',
+        '        return memory.forked.get(report.name, "was not disconnected from the old primary")\n',
         '        return server.received_lsn or "does not say how much WAL it has"\n',
         "A standby that could not be frozen may win, at a position that still moves.",
     ),

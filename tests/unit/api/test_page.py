@@ -171,7 +171,7 @@ def test_charts_show_write_check_lag_and_primary():
     incident = {"new_primary": "pg1", "old_primary": "pg2", "ended": ended}
     words = " ".join(ET.fromstring(last_hours(recent, shown(story).status, [incident])).itertext())
     for expected in (
-        "Write check peak 10 ms, scale 20 ms",
+        "Test write peak 10 ms, scale 20 ms",
         "Lag of pg2 peak 0 bytes, scale 1 MB",
         "Primary pg1 pg1 pg2 pg2",
     ):

@@ -37,7 +37,7 @@ def test_choosing_a_standby_other_than_the_candidate_prints_a_warning(to, best, 
     status = status_document("main", daemon.machine, daemon.now, TRIO)
     status["outlook"]["would"] = f"do something about {to}"
     _say_what_would_be_done(status, to)
-    assert ("is not the best candidate" in capsys.readouterr().out) is not best
+    assert ("is not the best standby" in capsys.readouterr().out) is not best
 
 
 def test_pending_redirect_makes_the_command_fail(capsys):

@@ -28,7 +28,7 @@ def loaded(tmp_path, site, more):
 @pytest.mark.parametrize(
     ("site", "more", "problem"),
     [
-        ("", "", "other nodes have a site"),
+        ("", "", "this node has no site"),
         ("site: west", f"redirect: [{{site: wets, {ADDRESS}}}]", "write east or west"),
         ("site: west", "synchronous_from: other_site", "write synchronous: managed"),
         ("site: east", OTHER_SITE, "too few standbys outside site east"),

@@ -249,7 +249,7 @@ def test_poll_from_before_the_silence_does_not_lose_the_switch(renewer):
 def test_older_switch_is_lost_if_ssh_fails_while_the_primary_answers(renewer):
     renewer.ssh.silent_after_s, renewer.polled = 2.5, primary()
     renewer.run(healthy_cluster(), 20)
-    assert DeadManLost(LEASE, "its watcher is not seen running") in renewer.lost
+    assert DeadManLost(LEASE, "its service on the host is not seen running") in renewer.lost
 
 
 @pytest.mark.parametrize(

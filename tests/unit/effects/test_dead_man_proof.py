@@ -145,8 +145,8 @@ def test_only_a_supervised_switch_proves_a_fence_after_a_reboot_or_restart(life)
     ("answers", "problem"),
     [
         ({"witness_answers": False}, "pg2 is not responding"),
-        ({"frozen_from": math.inf}, "pg2 is not detached"),
-        ({"frozen_until": 6}, "so it may have vouched"),
+        ({"frozen_from": math.inf}, "pg2 is not disconnected"),
+        ({"frozen_until": 6}, "so it may have kept the old primary running"),
     ],
 )
 def test_no_proof_unless_every_witness_is_frozen_at_the_start_and_the_end(answers, problem):

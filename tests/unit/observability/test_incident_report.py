@@ -280,7 +280,7 @@ def test_next_steps_omit_what_is_already_done():
     text = "\n".join(report.document("main", 1, rows)["next"])
     assert "reconnected to pg2." in text
     assert "Do not start pg1 by hand" in text
-    assert "has diverged" not in text
+    assert "is streaming to" not in text
     back = replace(rows[-1][1], answer="Rejoined", sentence="pg1 streams from pg2", outcome=None)
     text = "\n".join(report.document("main", 1, [*rows, (rows[-1][0], back)])["next"])
     assert "Do not start pg1 by hand" not in text

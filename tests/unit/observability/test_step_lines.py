@@ -92,7 +92,7 @@ def test_hanging_commits_get_no_advice_but_the_steps():
     )
     above_the_table = status_screen(status).partition("\n\n")[0]
     assert "failoverd relax" in above_the_table
-    assert "journal is full" in above_the_table
+    assert "state_dir is full" in above_the_table
     assert "Free space on" not in "".join(status["details"])
     assert "ssh_login" not in above_the_table
 

@@ -187,7 +187,7 @@ def test_only_relaxed_cluster_is_said_to_risk_commits():
 def test_lower_count_under_strict_is_not_blamed_on_standby():
     pair = StrictPair().runs(sync=f'ANY 2 ("pg2", "{NAME}")')
     text = " ".join(entry.sentence for entry in pair.entries)
-    assert "fewer receivers than before" in text and "unavailable" not in text
+    assert "a shorter list than before" in text and "unavailable" not in text
 
 
 def keeper_metrics(pair):

@@ -126,7 +126,7 @@ def test_only_frozen_standbys_are_eligible_after_freezing():
     terms = ElectionTerms(16 * MB, frozen=frozen_at(pg3=HERE - 5))
     election = elected(terms=terms)
     assert (election.candidate, election.position) == (PG3, Lsn(HERE - 5))
-    assert election.refused[PG2] == "was not detached from the old primary"
+    assert election.refused[PG2] == "was not disconnected from the old primary"
 
 
 def test_standby_frozen_on_different_timeline_is_rejected():

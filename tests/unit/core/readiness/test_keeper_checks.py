@@ -86,7 +86,7 @@ REFUSED = finds(keeper_logins={PG1: "", PG2: "no pg_hba.conf entry"})
         ([whole(keeper=keeper(flush_s=0.25))], "warn", "takes 250 ms", "faster disk"),
         ([whole(keeper=keeper(set_aside=("/wal/aside",)))], "warn", "/wal/aside", "pg_waldump"),
         ([GIVEN_UP], "warn", "/wal/aside", "before the restore or upgrade"),
-        ([whole(keeper=keeper(KeeperState.DETACHED))], "unknown", "is detached", ""),
+        ([whole(keeper=keeper(KeeperState.DETACHED))], "unknown", "is disconnected", ""),
         ([keeper_at("127.0.0.1")], "warn", "host of pg1, so losing that host can lose", "host"),
         ([keeper_at("192.0.2.12")], "warn", "host of pg2", "host"),
         ([setting(PG1, "synchronous_commit", "remote_apply")], "warn", "remote_apply", "= on"),

@@ -136,7 +136,7 @@ def test_witness_without_the_marker_voids_the_switch_until_it_is_armed_again():
     cluster = leased_cluster().sees(primary(), witness("of an earlier lease"))
     assert not cluster.machine.dead_man.can_prove
     why = why_not_armed(cluster.machine, cluster.now, UNATTENDED)
-    assert "pg2 lacks its marker, as when pg1 is overloaded" in why
+    assert "pg2 no longer shows it as armed, as when pg1 is overloaded" in why
     assert witnesses_asked(cluster.sees(primary(), witness("of an earlier lease"))) == [{PG2}]
 
 

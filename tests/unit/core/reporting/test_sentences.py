@@ -171,9 +171,9 @@ def test_unknown_primary_is_reported():
 
 
 def test_memory_change_names_changed_fields():
-    assert learnt_text(["promise"]) == "Recorded the synchronous replication guarantee."
-    assert learnt_text(["a_field_of_later"]) == "Recorded a_field_of_later."
-    assert learnt_text([]) == "Recorded the pending work and its timers."
+    assert learnt_text(["promise"]) == "Noted the synchronous replication guarantee."
+    assert learnt_text(["a_field_of_later"]) == "Noted a_field_of_later."
+    assert learnt_text([]) == "Noted the pending work and its timers."
 
 
 def test_additional_freeze_result_is_not_announced_as_new_election():

@@ -104,7 +104,7 @@ def test_failover_in_progress_needs_no_step():
 @pytest.mark.parametrize(
     ("fault", "obstacle"),
     [
-        ({"journal_failing": "No space left"}, "failoverd cannot write its journal"),
+        ({"journal_failing": "No space left"}, "failoverd cannot save its state"),
         ({"our_network_down": True}, "the network of failoverd's host is down"),
     ],
 )
