@@ -6,28 +6,22 @@ import re
 
 import pytest
 
-from tests.docs.vocabulary import first_uses, glossary_terms, visible_text, word_count
+from tests.docs.vocabulary import (
+    FAMILIAR,
+    NOT_COUNTED,
+    OPERATOR_TERMS,
+    first_uses,
+    glossary_terms,
+    visible_text,
+    word_count,
+)
 from tests.support.written import README, ROOT
 
 NAMES = ("how-it-works", "install", "guarantees", "before-production")
 PAGES = (README, *(ROOT / "docs" / f"{name}.md" for name in NAMES))
 """The way to production, in reading order."""
 TEXT = "\n".join(map(visible_text, PAGES))
-
-FAMILIAR = {"cluster", "node"}
-"""The glossary's terms that every PostgreSQL administrator uses. They need no definition."""
-NOT_COUNTED = {
-    "switchover": "Patroni, repmgr and pg_auto_failover use it in the same sense",
-    "fence agent": "it is the name of third-party programs, as in Debian's fence-agents",
-    "armed": "it is a state of the dead-man switch, which is counted",
-}
-"""Terms that must be defined, but are not further terms of our own, with the reason."""
 TERMS = glossary_terms() - FAMILIAR
-OPERATOR_TERMS = {
-    "blocked", "cooldown", "dead-man switch", "fence", "incident", "keeper", "maintenance",
-    "pause", "probe", "redirect target", "rejoin", "start gate",
-}  # fmt: skip
-"""Our own terms that an operator has to learn."""
 
 
 def test_way_to_production_has_under_4000_words():

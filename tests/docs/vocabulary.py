@@ -8,6 +8,19 @@ from pathlib import Path
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from tests.support.written import ROOT
 
+FAMILIAR = {"cluster", "node"}
+"""The glossary's terms that every PostgreSQL administrator uses. They need no definition."""
+NOT_COUNTED = {
+    "switchover": "Patroni, repmgr and pg_auto_failover use it in the same sense",
+    "fence agent": "it is the name of third-party programs, as in Debian's fence-agents",
+    "armed": "it is a state of the dead-man switch, which is counted",
+}
+"""Terms that must be defined, but are not further terms of our own, with the reason."""
+OPERATOR_TERMS = {
+    "blocked", "cooldown", "dead-man switch", "fence", "incident", "keeper", "maintenance",
+    "pause", "probe", "redirect target", "rejoin", "start gate",
+}  # fmt: skip
+"""Our own terms that an operator has to learn."""
 IRREGULAR = {
     "armed": r"(?:dis)?arm(?:s|ed|ing)?",
     "blocked": r"block(?:s|ed|ing)?",
@@ -74,6 +87,11 @@ def first_uses(text: str, terms: set[str]) -> dict[str, bool]:
         for term in terms
     }
     return {term: bool(use[1] and use[2]) for term, use in uses.items() if use}
+
+
+def any_of(terms: set[str]) -> re.Pattern[str]:
+    """Return a pattern that finds any of the terms in plain text."""
+    return re.compile(rf"(?<![\w-])(?:{'|'.join(map(_pattern, terms))})(?![\w-])", re.IGNORECASE)
 
 
 def _pattern(term: str) -> str:
