@@ -1,5 +1,5 @@
 # Prometheus alerts for failoverd. The thresholds assume the default configuration; adjust as needed.
-# A node in maintenance raises no alerts until its maintenance expires. Other nodes alert as usual.
+# A node in maintenance is not reported as down or behind, but its full disk is. Other nodes alert as usual.
 # Each `runbook_url` is a path in the repository. Prefix it with the URL of your copy of the docs.
 #
 # One cause gives one notification (docs/monitoring.md#what-is-delivered), by two means:
