@@ -81,7 +81,7 @@ def _check_clusters(
     obj.warn_of_pitfalls(configuration)
     if obj.wanted is not None and obj.wanted not in configuration.clusters:
         fail(f"unknown cluster {obj.wanted}")
-    direct = direct or isinstance(obj.daemon, OtherDaemon)
+    direct = direct or (isinstance(obj.daemon, OtherDaemon) and not obj.daemon.timeout)
     running = {} if direct else _status_of_daemon(obj.daemon)
 
     fix = "failoverd reload" if running else "systemctl start failoverd"

@@ -38,9 +38,11 @@ class Remote:
 
 @dataclass(frozen=True, slots=True)
 class OtherDaemon:
-    """Stands for a local daemon that runs with another configuration file. It is never asked."""
+    """Stands for a local daemon that may run with another configuration file. It is never asked."""
 
     file: str
+    timeout: str = ""
+    """The error if the daemon has not named its file in time, or "" if it has named another."""
 
 
 def remote(url: str, token_file: str | None, ca_file: str | None) -> Remote:
@@ -128,6 +130,8 @@ def ask(
     Raise Unreachable or TimedOut if the daemon does not respond.
     """
     if isinstance(daemon, OtherDaemon):
+        if daemon.timeout:
+            raise TimedOut(daemon.timeout)
         raise Unreachable(f"no daemon runs with {daemon.file}")
     payload = None if body is None else json.dumps(body)
     headers = {"Content-Type": "application/json", "Accept": accept}

@@ -38,7 +38,9 @@ HTTP_REFUSED = range(400, 500)
 NO_ACTS = (404, 405)
 QUERIES = ("check", "diff", "rehearsal", "restart-plan")
 """The POST routes that change nothing."""
-POLL_S, IDENTIFY_S = 0.2, 3.0
+POLL_S = 0.2
+IDENTIFY_S, BRIEFLY_S = 10.0, 3.0
+"""How long the daemon may take to name its file, if the command cannot or can go on without it."""
 
 
 class Context:
@@ -77,10 +79,14 @@ class Context:
         address = self.address_for()
         if isinstance(address, Remote) or not self._is_about_file:
             return address
+        needs_answer = self._needs_same_file and self.config != DEFAULT_CONFIG
+        timeout_s = IDENTIFY_S if needs_answer else BRIEFLY_S
         try:
-            status, loaded = ask(address, "GET", "/api/v1/configuration", None, IDENTIFY_S)
-        except (Unreachable, TimedOut):
+            status, loaded = ask(address, "GET", "/api/v1/configuration", None, timeout_s)
+        except Unreachable:
             return address
+        except TimedOut as error:
+            return OtherDaemon(self.config, timeout=str(error)) if needs_answer else address
         if status != 200 or "file" not in loaded:
             if self.config != DEFAULT_CONFIG and status == 404:
                 warning = f"the daemon is too old to confirm that it runs with {self.config}"

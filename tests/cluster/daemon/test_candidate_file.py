@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import json
+import os
+import signal
 
 import pytest
 import yaml
 from click.testing import CliRunner
 
+from failoverd.cli import context
+from failoverd.cli.client import TimedOut, ask
 from failoverd.cli.main import cli
+from failoverd.cli.nodes import Link
 from tests.cluster.harness.demo_pair import demo_daemon
 
 
@@ -92,6 +97,19 @@ def test_check_of_another_file_probes_the_nodes_itself(candidate):
     output = run(candidate(), "check").stdout
     assert "checked directly from this host" in output
     assert "systemctl start failoverd" not in output
+
+
+def test_daemon_that_was_too_slow_to_name_its_file_is_not_asked_later(live, candidate, monkeypatch):
+    monkeypatch.setattr(context, "IDENTIFY_S", 0.2)
+    process = Link(context.Context(str(live), None, None)).process_id()
+    command = context.Context(str(candidate()), None, None, reports_on_file=True)
+    os.kill(process, signal.SIGSTOP)
+    try:
+        daemon = command.daemon
+    finally:
+        os.kill(process, signal.SIGCONT)
+    with pytest.raises(TimedOut):
+        ask(daemon, "GET", "/api/v1/clusters")
 
 
 def test_link_to_the_live_file_reaches_the_daemon(live, tmp_path):
