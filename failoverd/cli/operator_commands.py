@@ -637,7 +637,7 @@ def ack(obj: Context) -> None:
     obj.act("ack", {}, "Accepted: another failover is allowed immediately.")
     for problem in before.get("verdict", {}).get("problems", ()):
         if problem["subject"] == "archive_gap":
-            click.echo(f"{problem['sentence']} From now on, only `failoverd report` shows that.")
+            click.echo(f"{problem['sentence']} `failoverd status` no longer warns of that.")
     if before["blocked"] is None:
         return
     over = over_since(time.monotonic())  # noqa: TID251 - CLI timing
