@@ -11,7 +11,7 @@ WITHOUT_DEFECT = {
     "confirm_primary": 4,
     "context": 3,
     "crash_restart": 5,
-    "dead_man": 3,
+    "dead_man": 4,
     "dead_man_proof": 12,
     "drain_logical_slots": 4,
     "fence": 14,
