@@ -55,7 +55,7 @@ def test_documented_start_drill_and_log_search_commands_work(lab):
     w.wait_until_failed_over()
     wait_until_all_stream(w)
     paste(monitor, block("switchover.md", "failoverd ack", __file__))
-    assert "promoting" in paste(monitor, "cat drill-*.md\n")
+    assert "pg1 crashed, pg2 took over" in paste(monitor, "cat drill-*.md\n")
     number = str(monitor.status()["epoch"])
     searched = block(
         "monitoring.md", "journalctl", __file__, **{"INCIDENT=7": f"INCIDENT={number}"}
