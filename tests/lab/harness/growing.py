@@ -14,7 +14,8 @@ from tests.lab.harness.server import MONITOR_ROLE, DatabaseHost
 from tests.lab.harness.service_monitor import ServiceMonitor
 
 OUR_FILES = """
-find /usr/local/libexec /opt /etc/sudoers.d /etc/systemd/system -name 'failoverd[-_]*' 2>/dev/null
+find /usr/local/libexec /opt/failoverd /etc/sudoers.d /etc/systemd/system \
+  -name 'failoverd[-_]*' 2>/dev/null
 grep -ls failoverd /var/lib/postgresql/.ssh/authorized_keys /etc/postgresql/*/*/pg_hba.conf \
   /var/lib/postgresql/15/main/pg_hba.conf /var/lib/postgresql/15/main/postgresql.auto.conf
 """

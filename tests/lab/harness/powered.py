@@ -115,11 +115,13 @@ class PoweredHost(BootedHost):
         self.data_disk = Disk(self._place / "data", file_system, self.data_image)
         self.disks = (self.system_disk, self.data_disk)
         self._on_disk: dict[Path, Path] = {}
+        self.layers = {"": self.system_disk.place / "upper"}
+        """The directories that take the host's writes, by mount point. /var/log is left out."""
         for inside, outside in writable.items():
             if inside == SHARED:
                 continue
             disk = self.data_disk if inside == HOME else self.system_disk
-            self._on_disk[outside] = disk.place / outside.name
+            self._on_disk[outside] = self.layers[inside] = disk.place / outside.name
             run(["cp", "-a", outside, disk.place])
             run(["find", outside, "-mindepth", "1", "-delete"])
         run(["cp", "-a", "--attributes-only", Path(self.lower, "var/log"), self._place / "log"])
@@ -345,6 +347,7 @@ class PoweredMonitor(PoweredHost, ServiceMonitor):
     def _mount_directories(self) -> None:
         super()._mount_directories()
         self._mount_overlay("var/lib", self.data_disk.place)
+        self.layers["/var/lib"] = self.data_disk.place / "upper"
 
     def _install(self) -> None:
         super()._install()

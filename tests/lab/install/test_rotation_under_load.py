@@ -28,6 +28,7 @@ SENDERS = (
 VERIFIER = "select rolpassword from pg_authid where rolname = 'failoverd_replication'"
 REFUSAL = 'password authentication failed for user "failoverd_replication"'
 KEYS = "/var/lib/postgresql/.ssh/authorized_keys"
+ACCEPTED = "/run/failoverd/control.sock.secrets"
 NOTIFIED = "/var/lib/failoverd/notified"
 
 
@@ -233,6 +234,39 @@ def test_unfinished_rotation_survives_a_restart_a_failover_and_an_absent_node(la
     site.assert_nothing_lost()
 
 
+def test_reboot_forgets_the_earlier_secrets_and_setup_finishes_the_rotation(lab):
+    site = FailoverdSite.build(lab)
+    pg1, monitor = site.servers[0], site.monitor
+    use_own_role(site)
+    monitor.run(["cp", "-a", ETC, OLD])
+    postmaster = pg1.postmaster.pid
+    # The second line of a key file is the same in every key, and the fourth is not.
+    secrets = monitor.run(["sh", "-c", f"cd {ETC}; cat password replication; sed -n 4p id_ed25519"])
+
+    def copies(*folders):
+        grep = ["grep", "-rlF", "-D", "skip", "-f", "-", *folders]
+        return monitor.run(grep, input=secrets.stdout, check=False).stdout.split()
+
+    replace_atomically(site, "password", "replication", "id_ed25519")
+    monitor.systemctl("stop", "failoverd")
+    assert copies("/var/lib/failoverd/", "/run/failoverd") == [ACCEPTED]
+    assert monitor.run(["stat", "-c", "%a", ACCEPTED]).stdout == "600\n"
+    monitor.systemctl("start", "failoverd")
+    site.wait_until_protected()
+
+    site.sync()
+    with site.commits_flowing("the reboot and setup", longest_wait_s=5):
+        site.power_off(monitor)
+        site.power_on(monitor)
+        site.wait(lambda: site.status()["diagnosis"] == "misconfigured", "it is locked out")
+        assert copies("/var/lib/failoverd/", "/run/failoverd") == []
+        monitor.failoverd("setup", "--yes", timeout_s=200)
+        wait_until_well(site)
+    assert_only_new_secrets_work(site, ["password", "replication"])
+    assert_finished(site)
+    assert (pg1.postmaster.pid, site.promotions()) == (postmaster, [])
+
+
 def test_dead_man_switch_spares_a_primary_whose_daemon_dies_in_a_rotation(lab):
     site = FailoverdSite.build(lab)
     (pg1, pg2), monitor = site.servers, site.monitor
@@ -255,6 +289,9 @@ def test_dead_man_switch_spares_a_primary_whose_daemon_dies_in_a_rotation(lab):
         site.wait(lambda: pg1.sql(VERIFIER) != verifier, "the role has the new password")
         old = monitor.run(["cat", f"{OLD}/replication"]).stdout
         assert pg1.run(["cat", passfile]).stdout.endswith(old)
+        # The watcher may have logged in to pg2 before the password changed.
+        site.wait(lambda: pg2.sql(VERIFIER) != verifier, "pg2 has the new password")
+        pg2.sql("select pg_terminate_backend(pid) from pg_stat_replication")
         with site.commits_flowing("the daemon's absence", longest_wait_s=5):
             # The watcher asks twice a second, and would stop the primary after 8 s.
             site.wait(lambda: pg2.server_log_text.count(REFUSAL) > 30, "the watcher goes on", 60)

@@ -7,7 +7,7 @@ import yaml
 
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.growing import Growing, our_files, slots
-from tests.lab.harness.newcomer import Newcomer
+from tests.lab.harness.newcomer import DEBIANS_HBA, Newcomer
 from tests.lab.harness.powered import DebianServer, PgdgServer, PoweredMonitor
 from tests.lab.harness.templating import REJECT, Team, run_json
 from tests.support.written import block
@@ -113,7 +113,7 @@ def test_no_command_edits_either_file_from_first_setup_to_undo(lab, kind):
 
     # A new monitor has only what the template renders.
     operator.runs("systemctl stop failoverd failoverd-keeper")
-    operator.runs("find /etc/failoverd /var/lib/failoverd/ -mindepth 1 -delete")
+    operator.runs("find /etc/failoverd /var/lib/failoverd/ /run/failoverd -mindepth 1 -delete")
     team.render([])
     assert "revokes the earlier SSH key" in team.runs("setup --keeper")["text"]
     wait_for_standbys(operator, "pg1")
@@ -146,6 +146,12 @@ def test_new_monitor_and_undo_spare_a_templated_pg_hba_without_the_configuration
             f"on pg2, above `host all failoverd 192.0.2.0/24 ident`:\n    {MONITORING}\nThen"
             in runs(command, 1)
         )
+    files[1].write_text(DEBIANS_HBA)
+    output = runs(setup, 1)
+    assert [
+        rule for rule in (MONITORING, *map(replication_rule, (1, 2))) if rule not in output
+    ] == []
+    assert files[1].read_text() == DEBIANS_HBA
     files[1].write_text(template)
 
     runs(f"rm /etc/failoverd/*; {setup}")
@@ -154,7 +160,7 @@ def test_new_monitor_and_undo_spare_a_templated_pg_hba_without_the_configuration
     assert MONITORING in output
     runs("failoverd setup --undo --yes pg1 pg2")
     assert [file.read_text() for file in files] == [template, template]
-    left = ["/usr/local/libexec/failoverd-templated", pg2.sql("show hba_file")]
+    left = ["/opt/failoverd/failoverd-templated", pg2.sql("show hba_file")]
     assert (our_files(pg2), pg1.sql(ROLES)) == (left, "")
 
 
@@ -166,8 +172,9 @@ def test_templated_configuration_alone_leaves_pg_hba_to_setup(lab):
     text = (site.monitor.etc / "config.yaml").read_text()
     team.configuration = {**yaml.safe_load(text), "templated": ["config.yaml"]}
     nodes = team.configuration["clusters"]["main"]["nodes"]
+    ssh = {"port": 22}
     for node in nodes.values():
-        node["ssh"] = team.configuration["clusters"]["main"]["ssh"]  # This makes a YAML anchor.
+        node["ssh"] = ssh  # This makes a YAML anchor.
     team.render([])
     team.adopt(team.is_refused("remove pg3"), [])
     with site.commits_flowing("the removal", 5):

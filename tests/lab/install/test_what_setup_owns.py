@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import re
+from pathlib import Path
 
 import pytest
 
 from tests.lab.harness.booted_cluster import HBA, FailoverdSite
+from tests.lab.harness.machine import run
 from tests.lab.harness.powered import DebianServer
 from tests.lab.harness.server import DATA_DIR
 from tests.support.written import ROOT
@@ -18,12 +20,10 @@ PLACEHOLDERS = {
     "UNIT": "postgresql[@-]15-main", "HOME": "/var/lib/postgresql", "DATA": DATA_DIR,
     "MONITOR": r"192\.0\.2\.1", "NODE": r"192\.0\.2\.1\d", "STANDBY": r"pg\d", "ID": r"\w+",
 }  # fmt: skip
-CHANGED_FILES = f"""
-find /etc /usr/local /usr/lib/systemd /opt /root /home /srv /var/lib /var/spool \
-  -path '{DATA_DIR}/*' -type d ! -name '*failoverd*' -prune -o -path /var/lib/systemd -prune -o \
-  \\( ! -type d -o -empty \\) -cnewer /run/before-setup -print 2>/dev/null || :
-"""
-OF_THE_SWITCHOVER = re.compile(r".*/(postmaster\.(pid|opts)|standby\.signal)")
+OF_THE_SYSTEM = re.compile(
+    rf"/var/lib/systemd/.*|/var/tmp/systemd-private-.*|{DATA_DIR}/(?![^/]*failoverd)[^/]+/.*"
+)
+OF_THE_SWITCHOVER = re.compile(r".*/(postmaster\.(pid|opts)|standby\.signal|promote)")
 CHECKED_BY_CONTENT = re.compile(
     r"/etc/(passwd|group|g?shadow)-?|/etc/\.pwd\.lock|.*/(pg_hba|postgresql\.auto)\.conf"
 )
@@ -53,6 +53,30 @@ def lines(host, script):
     return set(host.run(["sh", "-c", script], timeout_s=120).stdout.splitlines())
 
 
+def deleted_files(host):
+    """Return the overlay's whiteouts. They share one inode, so their times mean nothing."""
+    return set(search_layers(host, "-type", "c"))
+
+
+def changed_files(host, since, deleted_before):
+    """Return the files and empty directories that were changed or deleted after a file's time."""
+    kinds = ["(", "!", "-type", "d,c", "-o", "-empty", ")"]
+    return {*search_layers(host, *kinds, "-cnewer", since), *deleted_files(host) - deleted_before}
+
+
+def search_layers(host, *tests):
+    """Search only what the host has written, because it also sees all files of this machine."""
+    for inside, layer in host.layers.items():
+        find = ["find", layer, "-ignore_readdir_race", "-mindepth", "1", *tests, "-printf", "%P\\n"]
+        for name in run(find, timeout_s=60).stdout.splitlines():
+            path, merged = f"{inside}/{name}", Path(f"/proc/{host.init_pid}/root{inside}/{name}")
+            is_directory = (layer / name).is_dir() and not (layer / name).is_symlink()
+            if is_directory and (path.startswith(f"{DATA_DIR}/") and "failoverd" not in name):
+                continue
+            if not OF_THE_SYSTEM.fullmatch(path) and not (is_directory and any(merged.iterdir())):
+                yield path
+
+
 def rules_of(server):
     return {line.replace('"', "") for line in lines(server, f"grep -v '^#' {HBA_FILE}")}
 
@@ -74,8 +98,9 @@ def test_manual_lists_exactly_what_setup_changes(lab):
     site.create_cluster()
     site.prepare_login()
     before = {server: contents(server) for server in site.servers}
-    for host in site.hosts:
-        host.run(["touch", "/run/before-setup"])
+    since = lab.directory / "before-setup"
+    since.touch()
+    deleted = {host: deleted_files(host) for host in site.hosts}
 
     site.repeat_setup("--health-port", "8008", "--keeper")
     site.monitor.failoverd("switchover", "--yes", timeout_s=120)  # pg1 gets a password file.
@@ -84,14 +109,15 @@ def test_manual_lists_exactly_what_setup_changes(lab):
     site.start_clients()
     site.wait_until_protected()
 
-    changes = {path for server in site.servers for path in lines(server, CHANGED_FILES)}
+    files = {host: changed_files(host, since, deleted[host]) for host in site.hosts}
+    changes = {path for server in site.servers for path in files[server]}
     changes = {path for path in changes if not CHECKED_BY_CONTENT.fullmatch(path)}
     changes = {path for path in changes if not OF_THE_SWITCHOVER.fullmatch(path)}
     for server, earlier in before.items():
         changes |= {item.partition("=")[0] for item in contents(server) - earlier}
     assert (
         differences(listed("On each", "Rules", "In PostgreSQL"), changes),
-        differences(listed("On failoverd's"), lines(site.monitor, CHANGED_FILES)),
+        differences(listed("On failoverd's"), files[site.monitor]),
     ) == ((set(), set()), (set(), set()))
 
 
