@@ -239,7 +239,7 @@ def test_reboot_forgets_the_earlier_secrets_and_setup_finishes_the_rotation(lab)
     pg1, monitor = site.servers[0], site.monitor
     use_own_role(site)
     monitor.run(["cp", "-a", ETC, OLD])
-    postmaster = pg1.postmaster.pid
+    postmaster, switchovers = pg1.postmaster.pid, site.promotions()
     # The second line of a key file is the same in every key, and the fourth is not.
     secrets = monitor.run(["sh", "-c", f"cd {ETC}; cat password replication; sed -n 4p id_ed25519"])
 
@@ -264,7 +264,7 @@ def test_reboot_forgets_the_earlier_secrets_and_setup_finishes_the_rotation(lab)
         wait_until_well(site)
     assert_only_new_secrets_work(site, ["password", "replication"])
     assert_finished(site)
-    assert (pg1.postmaster.pid, site.promotions()) == (postmaster, [])
+    assert (pg1.postmaster.pid, site.promotions()) == (postmaster, switchovers)
 
 
 def test_dead_man_switch_spares_a_primary_whose_daemon_dies_in_a_rotation(lab):
