@@ -204,11 +204,12 @@ def remove_a_running_node(site, control):
     """The same run changes the daemon section, which the reload in `remove` could not apply."""
     del control.nodes["pg3"]
     control.variables["failoverd_removed_nodes"] = ["pg3"]
-    control.variables["failoverd_daemon"] = {"listen": "127.0.0.1:9188"}
+    control.variables["failoverd_daemon"] = {"journal_age": "30d"}
     apply_a_change(control)
     assert list(site.status()["nodes"]) == ["pg1", "pg2"]
     assert site.server("pg3").postmaster is None
-    site.monitor.run(["curl", "--fail", "http://127.0.0.1:9188/metrics"])
+    assert "journal_age: 30d" in (site.monitor.etc / "config.yaml").read_text()
+    assert "does not differ" in site.monitor.failoverd("check", "--config-only").stdout
 
 
 def change_a_setting(site, control):

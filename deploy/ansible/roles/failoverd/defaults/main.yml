@@ -20,4 +20,4 @@ failoverd_rotate_secrets: false
 failoverd_manage_login: true
 failoverd_login_user: ""
 
-failoverd_require_ready: "{{ failoverd_mode != 'observe' }}"
+failoverd_require_ready: "{{ failoverd_mode == 'automatic' }}"

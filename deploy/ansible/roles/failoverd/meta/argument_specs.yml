@@ -83,5 +83,5 @@ argument_specs:
         type: str
         default: ""
       failoverd_require_ready:
-        description: Whether the run fails if C(failoverd check) does. The default is true unless the mode is C(observe).
+        description: Whether the run fails if C(failoverd check) does. The default is true if the mode is C(automatic).
         type: bool

@@ -1,11 +1,13 @@
 ---
-# `ready` is the result of setup's final check. The last task repeats a check that failed or is outdated.
+# `ready` is present once every step is done. The last task repeats a check that failed or is outdated.
 - name: Set up the hosts and start the daemon
   ansible.builtin.command:
     argv: "{{ __failoverd_setup | flatten + ['--print' if ansible_check_mode else '--yes'] }}"
   register: __failoverd_result
   changed_when: (__failoverd_result.stdout | default('{}', true) | from_json).changed | default(false)
-  failed_when: __failoverd_result.rc != 0 and 'ready' not in __failoverd_result.stdout | default('{}', true) | from_json
+  failed_when:
+    - "'ready' not in __failoverd_result.stdout | default('{}', true) | from_json"
+    - __failoverd_result.rc != 0 or not ansible_check_mode
   check_mode: false
   when: not __failoverd_is_predicted
 

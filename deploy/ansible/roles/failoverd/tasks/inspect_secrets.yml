@@ -35,3 +35,14 @@
       These secrets differ from their files in /etc/failoverd: {{ __failoverd_rotated_secrets | join(', ') }}.
       To rotate them, add: -e failoverd_rotate_secrets=true
     quiet: true
+
+- name: Refuse a rotation that would skip a server
+  ansible.builtin.assert:
+    that: __failoverd_down | length == 0
+    fail_msg: "A rotation needs every server. First start {{ __failoverd_down | join(', ') }}."
+    quiet: true
+  vars:
+    __failoverd_down: >-
+      {{ (__failoverd_status.stdout | from_json).nodes | dict2items | rejectattr('value.up') | map(attribute='key')
+         | select('in', __failoverd_wanted) | list }}
+  when: __failoverd_rotated_secrets | length > 0 and __failoverd_is_running
