@@ -262,7 +262,7 @@ def report_a_rule_that_a_template_lacks(site, control):
     control.variables["failoverd_pg_hba_is_templated"] = True
     play = control.play(APPLY)
     assert play.status != 0
-    assert f"failoverd_replication {site.primary.address}/32" in play.output
+    assert rf"\"failoverd_replication\" {site.primary.address}/32" in play.summary
     assert standby.run(["cat", hba]).stdout == text
 
 
