@@ -47,7 +47,7 @@ from tests.explore.fences import (
     quarantined,
 )
 from tests.explore.probes import history_of
-from tests.explore.world import EVIDENCE, FAILED, UP, World
+from tests.explore.world import EVIDENCE, FAILED, UP, Requester, World
 
 STALE = EffectFailed(STALE_EPOCH, EVIDENCE)
 TAKEN = EffectFailed(FROZEN_ALREADY, EVIDENCE)
@@ -56,17 +56,16 @@ Done = tuple[World, Result]
 
 
 def performed(
-    world: World, effect: Effect, now: Instant, armed: Arming | None = None, owner: int = 0
+    world: World, effect: Effect, now: Instant, requester: Requester, armed: Arming | None = None
 ) -> Done:
     """Perform an effect and return the new world and the result.
 
-    `armed` is the daemon's record of its dead-man switch. `owner` is the daemon's number if there
-    are two.
+    `armed` is the daemon's record of its dead-man switch.
     """
     elsewhere = WITHOUT_EPOCH.get(type(effect))
     if elsewhere is not None:
         return elsewhere(world, effect)
-    if isinstance(effect, Promote | Unfence) and owner:
+    if isinstance(effect, Promote | Unfence) and requester.number:
         # With a single daemon the last probe is assumed to see nothing, which is the worst case.
         node = effect.candidate if isinstance(effect, Promote) else effect.node
         if _others_serve(world, node):
@@ -81,19 +80,17 @@ def performed(
     if not server.host:
         return world, FAILED
     if isinstance(effect, ReadSettings):
-        taken = owner and server.process == UP and server.frozen
+        taken = requester.number and server.process == UP and server.frozen
         return (world, TAKEN) if taken else standbys.read_settings(world, effect)
-    return _on_host(world, effect, now, owner)
+    return _on_host(world, effect, now, requester)
 
 
-def _on_host(world: World, effect: Any, now: Instant, owner: int) -> Done:
+def _on_host(world: World, effect: Any, now: Instant, requester: Requester) -> Done:
     """Perform an effect on a host, which refuses an older epoch and another daemon's epoch."""
-    server = world[effect.node]
-    of_another = effect.epoch == server.epoch and server.owner not in (0, owner)
-    if effect.epoch < server.epoch or of_another:
+    server = world[effect.node].in_epoch(effect.epoch, requester)
+    if server is None:
         return world, STALE
-    taken_by = owner if effect.epoch > server.epoch else server.owner
-    world = world.having(effect.node, replace(server, epoch=effect.epoch, owner=taken_by))
+    world = world.having(effect.node, server)
     timed = TIMED_ON_HOSTS.get(type(effect))
     return timed(world, effect, now) if timed is not None else ON_HOSTS[type(effect)](world, effect)
 

@@ -34,7 +34,19 @@ from failoverd.core.state.results import (
 )
 from tests.explore.leases import arm_lease, expire
 from tests.explore.probes import control
-from tests.explore.world import CLEAN, DEAD, EVIDENCE, FAILED, HUNG, LEASE_NAME, UP, Server, World
+from tests.explore.world import (
+    CLEAN,
+    DEAD,
+    EVIDENCE,
+    FAILED,
+    HUNG,
+    LEASE_NAME,
+    UP,
+    Requester,
+    Server,
+    Stamp,
+    World,
+)
 
 
 def fenced(world: World, effect: Fence, now: Instant) -> tuple[World, Result]:
@@ -49,10 +61,10 @@ def fenced(world: World, effect: Fence, now: Instant) -> tuple[World, Result]:
         stopped = server.process if server.process in (DEAD, CLEAN) else CLEAN if clean else DEAD
         if clean:
             world = everything_sent(world, effect.node)
-        server = replace(server, process=stopped, guard=effect.epoch)
+        server = replace(server, process=stopped, guard=Stamp(effect.epoch))
         world = world.having(effect.node, server)
     else:
-        server = replace(server, guard=effect.epoch)
+        server = replace(server, guard=Stamp(effect.epoch))
         world = world.having(effect.node, server)
     state = control(server)
     checkpoint = Lsn(server.position) if state is ControlState.SHUT_DOWN else None
@@ -89,7 +101,7 @@ def expired(world: World, effect: Fence, now: Instant, armed: Arming) -> tuple[W
     if not counts:
         return world, EffectFailed(DEAD_MAN_VOID, EVIDENCE)
     named = [world[name] for name in armed.standbys]
-    if not all(one.answers and one.recovery and one.frozen == effect.epoch for one in named):
+    if not all(one.answers and one.recovery and one.frozen == Stamp(effect.epoch) for one in named):
         return world, FAILED
     if armed.lease and not all(one.marker for one in named):
         return world, EffectFailed(DEAD_MAN_VOID, EVIDENCE)
@@ -102,19 +114,19 @@ def expired(world: World, effect: Fence, now: Instant, armed: Arming) -> tuple[W
     return world, Fenced(FenceProof(kind, effect.node, effect.epoch, now, unknown, None, EVIDENCE))
 
 
-def half_fenced(world: World, effect: Fence) -> World:
+def half_fenced(world: World, effect: Fence, requester: Requester) -> World:
     """Write the guard (the standby.signal file), but leave the server running."""
-    server = world[effect.node]
-    if not server.host or effect.epoch < server.epoch:
+    server = world[effect.node].in_epoch(effect.epoch, requester)
+    if server is None or not server.host:
         return world
-    return world.having(effect.node, replace(server, guard=effect.epoch, epoch=effect.epoch))
+    return world.having(effect.node, replace(server, guard=Stamp(effect.epoch)))
 
 
 def quarantined(world: World, effect: Quarantine) -> tuple[World, Result]:
     server = world[effect.node]
     under_guard = server.process == UP and server.recovery and server.guard
     process = UP if under_guard else _ended(server)
-    held = replace(server, process=process, guard=effect.epoch)
+    held = replace(server, process=process, guard=Stamp(effect.epoch))
     return world.having(effect.node, held), Quarantined(EVIDENCE)
 
 
@@ -135,7 +147,8 @@ def armed_on(world: World, effect: ArmDeadMan, now: Instant) -> tuple[World, Res
         return world, FAILED
     if server.keeps_lease:
         return arm_lease(world, effect, now)
-    armed, boot = replace(server, dead_man=effect.epoch, fired=False), f"boot {server.boot}"
+    assert effect.epoch, f"{node} is armed in epoch 0, which its host program cannot claim"
+    armed, boot = replace(server, dead_man=Stamp(effect.epoch), fired=False), f"boot {server.boot}"
     life, reading = ServerRun(boot, 1, "1"), HostClockReading(boot, 1.0, now, now)
     return world.having(node, armed), DeadManArmed(LEASE_NAME, life, reading, EVIDENCE)
 

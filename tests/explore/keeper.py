@@ -13,7 +13,7 @@ from failoverd.core.facts.keeper import KEEPER, KeeperOrder, KeeperReport, Keepe
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.state.effects import FreezeKeeper, Salvage, SetSynchronous
 from failoverd.core.state.results import KeeperFrozen, NotSalvaged, Result, Salvaged, SynchronousSet
-from tests.explore.world import EVIDENCE, FAILED, SYSTEM, UP, Keeper, World, address_of
+from tests.explore.world import EVIDENCE, FAILED, SYSTEM, UP, Keeper, Stamp, World, address_of
 
 Done = tuple[World, Result]
 
@@ -148,7 +148,7 @@ def salvaged_from_keeper(world: World, effect: Salvage) -> Done:
     assert keeper is not None
     assert end is not None
     has_wal = keeper.start <= server.position and end.end.bytes <= keeper.end
-    is_frozen = server.answers and server.recovery and server.frozen == effect.epoch
+    is_frozen = server.answers and server.recovery and server.frozen == Stamp(effect.epoch)
     if keeper.is_empty or not has_wal or not is_frozen:
         return world, NotSalvaged(EVIDENCE)
     extended = replace(server, position=max(server.position, end.end.bytes))

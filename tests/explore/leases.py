@@ -13,7 +13,7 @@ from failoverd.core.facts.cluster import Instant, NodeName
 from failoverd.core.facts.dead_man import HostClockReading, ServerRun
 from failoverd.core.state.effects import ArmDeadMan, WriteRecord
 from failoverd.core.state.results import DeadManArmed, RecordWritten, Result
-from tests.explore.world import CLEAN, DEAD, EVIDENCE, FAILED, LEASE_NAME, UP, World
+from tests.explore.world import CLEAN, DEAD, EVIDENCE, FAILED, LEASE_NAME, UP, Stamp, World
 
 
 def write_record(world: World, effect: WriteRecord) -> tuple[World, Result]:
@@ -26,6 +26,7 @@ def write_record(world: World, effect: WriteRecord) -> tuple[World, Result]:
 
 def arm_lease(world: World, effect: ArmDeadMan, now: Instant) -> tuple[World, Result]:
     name, server = effect.node, world[effect.node]
+    assert server.owner is not None, f"{name} is armed in an epoch that any daemon may use"
     server = replace(server, record=server.timeline)
     world = world.having(name, server)
     witnesses = frozenset(other for other in effect.standbys if vouches(world, other, name))
@@ -33,7 +34,9 @@ def arm_lease(world: World, effect: ArmDeadMan, now: Instant) -> tuple[World, Re
         return world, FAILED
     for witness in witnesses:
         world = world.having(witness, replace(world[witness], marker=True))
-    armed = replace(server.released(), dead_man=effect.epoch, witnesses=witnesses, fired=False)
+    armed = replace(
+        server.released(), dead_man=Stamp(effect.epoch), witnesses=witnesses, fired=False
+    )
     boot = f"boot {server.boot}"
     run, reading = ServerRun(boot, 1, "1"), HostClockReading(boot, 1.0, now, now)
     is_gated = server.is_gate_closed

@@ -98,7 +98,7 @@ def replies(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
     for visit, effect in first_in_line(node):
         name = f"{type(effect).__name__} of {node_of(effect)}"
         armed = node.machine.dead_man
-        world, result = performed(node.world, effect, Instant(node.now), armed, node.owner)
+        world, result = performed(node.world, effect, Instant(node.now), node.requester, armed)
         done = answer(replace(node, world=world), visit, effect)
         yield (
             f"{name}: {type(result).__name__}",
@@ -124,7 +124,7 @@ def replies(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
                     happens(undone, Replied(visit, effect, lossy), policy),
                 )
             if isinstance(effect, Fence):
-                half = replace(undone, world=half_fenced(node.world, effect))
+                half = replace(undone, world=half_fenced(node.world, effect, node.requester))
                 yield f"{name}: half done", happens(half, Replied(visit, effect, FAILED), policy)
 
 
@@ -169,7 +169,7 @@ def faults(node: Node) -> Iterator[tuple[str, Node]]:
             )
         if server.guard and server.process in (DEAD, CLEAN) and budget.hands:
             spent = replace(budget, hands=budget.hands - 1)
-            by_hand = to(spent, process=UP, guard=0, recovery=False)
+            by_hand = to(spent, process=UP, guard=None, recovery=False)
             yield f"{name} is started read-write by hand", replace(by_hand, changed_by_hand=True)
         if server.answers and budget.hands:
             spent = replace(budget, hands=budget.hands - 1)
@@ -261,14 +261,12 @@ def lease_faults(node: Node) -> Iterator[tuple[str, Node]]:
             spent = replace(budget, reconnections=budget.reconnections - 1)
             yield f"{name} reaches its peers again", replace(node, world=after, budget=spent)
         if server.frozen and server.recovery and budget.lost_freezes:
-            after = world.having(name, replace(server, frozen=0))
+            after = world.having(name, replace(server, frozen=None))
             spent = replace(budget, lost_freezes=budget.lost_freezes - 1)
             yield f"{name} loses its freeze", replace(node, world=after, budget=spent)
     if budget.restores and node.machine.incident is None:
         name, spent = world.names[0], replace(budget, restores=budget.restores - 1)
-        image = Server(
-            recovery=False, epoch=1, gate=GateState.CLOSED, boot=world[name].boot, record=1,
-        )  # fmt: skip
+        image = Server(recovery=False, gate=GateState.CLOSED, boot=world[name].boot, record=1)
         after = without_power(world.having(name, image), name)
         yield f"{name} is restored from an image", replace(node, world=after, budget=spent)
 
@@ -333,7 +331,7 @@ def kills(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
     worlds = {node.world}
     for _, effect, _ in node.under_way:
         armed = node.machine.dead_man
-        worlds.add(performed(node.world, effect, Instant(node.now), armed, node.owner)[0])
+        worlds.add(performed(node.world, effect, Instant(node.now), node.requester, armed)[0])
     machine = _RESTORED.call((id(node.machine), node.now), restore_machine, node.machine, node.now)
     for world in sorted(worlds, key=_in_order):
         killed = replace(

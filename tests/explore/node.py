@@ -37,7 +37,7 @@ from tests.explore.effects import performed
 from tests.explore.keeper import keeper_report, obeyed, with_acknowledgments
 from tests.explore.memo import Memo
 from tests.explore.probes import view_of
-from tests.explore.world import Keeper, World, beginning
+from tests.explore.world import Keeper, Requester, World, beginning
 
 BEGAN_AT = 1000.0
 LONG = 31
@@ -110,6 +110,10 @@ class Node:
     """The daemon's number if there are two, and otherwise 0."""
 
     @property
+    def requester(self) -> Requester:
+        return Requester(self.owner, self.machine.memory.claims_epoch_zero)
+
+    @property
     def clock(self) -> Now:
         return Now(Instant(self.now), WallTime(self.now))
 
@@ -136,7 +140,7 @@ def first(
         # Close the gates, arm the dead-man switch and name the receivers.
         while (gated or policy.keeper) and node.under_way:
             visit, effect, _ = node.under_way[0]
-            world, result = performed(node.world, effect, Instant(node.now))
+            world, result = performed(node.world, effect, Instant(node.now), node.requester)
             node = answer(replace(node, world=world), visit, effect)
             node = happens(node, Replied(visit, effect, result), policy)
     assert isinstance(node.machine.state, Watching)
@@ -213,7 +217,7 @@ def happens(node: Node, event: Event, policy: Policy) -> Node:
     decided = _decided(node.machine, event, node.now, policy)
     while counts := [e for e in decided.effects if isinstance(e, MeasureDivergence)]:
         # This only reads and commutes with every other event, so it is answered at once.
-        _, result = performed(node.world, counts[0], Instant(node.now))
+        _, result = performed(node.world, counts[0], Instant(node.now), node.requester)
         counted = Replied(decided.machine.visit, counts[0], result)
         decided = _decided(decided.machine, counted, node.now, policy)
     visit = decided.machine.visit

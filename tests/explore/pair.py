@@ -94,7 +94,10 @@ class DaemonPair:
     def beginning(
         self, budget: Budget, total: int, standbys: int, *, agent: bool, passes: int
     ) -> Pair:
-        node = first(self.sides.policy, budget, standbys, agent=agent)
+        """Return a healthy cluster. Any dead-man switch has yet to be armed, by either daemon."""
+        policy = self.sides.policy
+        is_gated = policy.dead_man is not None
+        node = first(replace(policy, dead_man=None), budget, standbys, agent=agent, gated=is_gated)
         a, b = (self.sides.side(replace(node, owner=owner)) for owner in (1, 2))
         world, left_id = self.sides.world(node.world), self.budgets(FaultsLeft(budget, total))
         return Pair(a, b, world, left_id, Excuses(), 0, passes)

@@ -140,9 +140,10 @@ def host_facts(server: Server, now: Instant) -> HostFacts:
         postmaster_started="1",
         listener=runs,
         guard=Guard.OURS if server.guard else Guard.FOREIGN if is_standby else Guard.NONE,
-        guard_epoch=Epoch(server.guard) if server.guard else None,
+        guard_epoch=Epoch(server.guard.epoch) if server.guard else None,
         guard_predates_boot=bool(server.guard),  # This allows more than a real host would.
         epoch=Epoch(server.epoch),
+        is_epoch_owned=server.owner is not None if server.keeps_lease else None,
         dead_man=FIRED if server.fired else "armed" if server.dead_man else "",
         start_gate=server.gate,
         start_requested=server.start_requested and not runs,

@@ -177,7 +177,7 @@ class Sides:
 
 
 def mirrored(world: World) -> World:
-    swapped = {0: 0, 1: 2, 2: 1}
+    swapped = {None: None, 0: 0, 1: 2, 2: 1}
     return replace(world, servers=tuple(replace(s, owner=swapped[s.owner]) for s in world.servers))
 
 

@@ -46,7 +46,7 @@ from failoverd.core.state.results import (
     Unfenced,
     Unguarded,
 )
-from tests.explore.world import DEAD, EVIDENCE, FAILED, FREEZE, HUNG, OWN, UP, World
+from tests.explore.world import DEAD, EVIDENCE, FAILED, FREEZE, HUNG, OWN, UP, Stamp, World
 
 Done = tuple[World, Result]
 
@@ -63,14 +63,16 @@ def freeze(world: World, effect: Freeze) -> Done:
     if server.process != UP or not server.recovery:
         return world, FAILED
     frozen = Frozen(node, Lsn(server.position), Timeline(server.timeline), effect.saved)
-    return world.having(node, replace(server, frozen=effect.epoch)), FrozenAt(frozen, EVIDENCE)
+    return world.having(node, replace(server, frozen=Stamp(effect.epoch))), FrozenAt(
+        frozen, EVIDENCE
+    )
 
 
 def thaw(world: World, effect: Thaw) -> Done:
     server = world[effect.node]
     if server.process != UP:
         return world, FAILED
-    return world.having(effect.node, replace(server, frozen=0)), Thawed(EVIDENCE)
+    return world.having(effect.node, replace(server, frozen=None)), Thawed(EVIDENCE)
 
 
 def retire(world: World, effect: Retire) -> Done:
@@ -87,24 +89,24 @@ def repoint(world: World, effect: Repoint) -> Done:
     # Its WAL on the old timeline was received before the fork.
     newest = max(server, world[upstream], key=lambda one: one.timeline)
     told = replace(
-        server, frozen=0, follows=upstream, timeline=newest.timeline, history=newest.history
+        server, frozen=None, follows=upstream, timeline=newest.timeline, history=newest.history
     )
     return world.having(effect.node, told), Repointed(EVIDENCE)
 
 
 def unguard(world: World, effect: Unguard) -> Done:
     server = world[effect.node]
-    guard = 0 if server.guard <= effect.epoch else server.guard
+    guard = server.guard if server.guard and server.guard.epoch > effect.epoch else None
     return world.having(effect.node, replace(server, guard=guard)), Unguarded(EVIDENCE)
 
 
 def unfence(world: World, effect: Unfence) -> Done:
     server = world[effect.node]
     if server.is_shutting_down and not server.writable:
-        return world.having(effect.node, replace(server, guard=0)), FAILED
+        return world.having(effect.node, replace(server, guard=None)), FAILED
     if server.keeps_lease and not server.writable:
         server = replace(server.released(), fired=False, start_requested=False)
-    started = replace(server, guard=0, process=UP, recovery=False)
+    started = replace(server, guard=None, process=UP, recovery=False)
     return world.having(effect.node, started), Unfenced(EVIDENCE)
 
 
@@ -124,7 +126,7 @@ def salvaged(world: World, effect: Salvage) -> Done:
     if not source.host or not server.answers or not server.recovery:
         return world, NotSalvaged(EVIDENCE)
     is_disk_lost = world.keeper is not None and source.process == DEAD
-    if server.frozen != effect.epoch or is_disk_lost:
+    if server.frozen != Stamp(effect.epoch) or is_disk_lost:
         return world, NotSalvaged(EVIDENCE)
     position = max(server.position, source.position)
     end = WalEnd(Timeline(source.timeline), Lsn(position - 1), Lsn(position))
@@ -140,7 +142,7 @@ def promoted(world: World, effect: Promote, now: Instant) -> Done:
         return world, FAILED
     if not server.recovery:
         return world, Promoted(EVIDENCE)
-    if server.frozen != effect.epoch or Lsn(server.position) < effect.position:
+    if server.frozen != Stamp(effect.epoch) or Lsn(server.position) < effect.position:
         return world, EffectFailed("refused", EVIDENCE)
     new = world.promoted(effect.candidate)[effect.candidate]
     if effect.synchronous is not None:
@@ -161,7 +163,7 @@ def rejoined(world: World, effect: Rejoin) -> Done:
     if server.keeps_lease:
         server = replace(server.released(), record=0, fired=False, starting=False)
     back = replace(
-        server, process=UP, recovery=True, guard=0, frozen=0, follows=effect.primary,
+        server, process=UP, recovery=True, guard=None, frozen=None, follows=effect.primary,
         timeline=source.timeline, position=source.position, history=source.history,
     )  # fmt: skip
     return world.having(effect.node, back), Rejoined(EVIDENCE)
@@ -174,6 +176,6 @@ def _stand_by(world: World, effect: Rejoin) -> Done:
         stands_by = server.process == UP and server.recovery
         return world, Rejoining(False, EVIDENCE, stands_by=stands_by)
     if not server.recovery:
-        guard = server.guard or effect.epoch or 1  # Here, 0 would mean that there is no guard.
+        guard = server.guard or Stamp(effect.epoch)
         world = world.having(effect.node, replace(server, guard=guard))
     return world.started_by_unit(effect.node), Rejoining(effect.begun, EVIDENCE)

@@ -112,7 +112,7 @@ def _memory(value: Memory, now: float, digits: int | None) -> Hashable:
         value.primary, value.timeline, value.seen_healthy, heard, min(4, value.failed_rounds),
         tuple(sorted(value.standby_timelines.items())), value.primary_lsn,
         value.primary_since > now - 1, shape(value.maintenance, now, digits),
-        value.promise, value.keep_from, _receivers_away_s(value),
+        value.promise, value.keep_from, _receivers_away_s(value), value.claims_epoch_zero,
     )  # fmt: skip
 
 

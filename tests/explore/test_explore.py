@@ -20,6 +20,7 @@ from tests.explore.effects import (
     WITHOUT_EPOCH,
 )
 from tests.explore.explorer import Findings, explore_scenario
+from tests.explore.node import first
 from tests.explore.rules import healed, in_order, settles
 from tests.explore.scenarios import SCENARIOS
 from tests.explore.ways_out import WaysOut
@@ -64,6 +65,16 @@ def test_invariants_hold_a_way_out_exists_and_repaired_cluster_recovers(name):
                 assert not end.world.writable()
             case _:
                 assert by_hand or scenario.mode is not Mode.AUTOMATIC, end
+
+
+@pytest.mark.parametrize(
+    ("name", "epoch"),
+    [("gated: a power cut", 0), ("a host isolated with a dead-man, a standby lost", 1)],
+)
+def test_switch_is_armed_in_epoch_zero_unless_the_host_program_is_older(name, epoch):
+    scenario = SCENARIOS[name]
+    node = first(scenario.policy, scenario.budget, scenario.standbys, gated=scenario.gated)
+    assert node.machine.dead_man.epoch == epoch
 
 
 def test_every_effect_is_modelled():

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
+from failoverd.core.policy import DeadManPolicy
 from tests.explore.node import Budget
 from tests.explore.pair import DaemonPair, any_of, explore
-from tests.explore.world import policy_of
+from tests.explore.world import Stamp, policy_of
 
 CRASH = Budget(crashes=1)
 ORDER = Budget(orders=frozenset({"failover"}))
@@ -35,6 +38,25 @@ def test_one_fault_is_explored_completely_without_turn_passes():
     found = explore(policy_of(1), any_of(1, orders=False), 1, standbys=1, passes=0)
     assert found.whole
     assert found.depth > 60, "no failover takes fewer steps, from the fault to the end"
+
+
+WITH_SWITCH = replace(policy_of(1), dead_man=DeadManPolicy(5.0))
+
+
+@pytest.mark.long
+def test_two_daemons_that_both_claim_epoch_zero_violate_no_invariant():
+    found = explore(WITH_SWITCH, CRASH, 1, standbys=1, deep=11)
+    print(f"\n{found.line}")  # noqa: T201
+    assert found.states > 100
+
+
+def test_only_one_of_two_daemons_arms_the_switch_in_epoch_zero():
+    two = DaemonPair(WITH_SWITCH)
+    start = two.beginning(Budget(), 0, 1, agent=False, passes=1)
+    armed = (2, "ArmDeadMan of pg1: DeadManArmed")
+    end = after(two, start, (1, "seen"), (2, "seen"), armed, (1, "ArmDeadMan of pg1: EffectFailed"))
+    primary = two.sides.worlds.values[end.world].servers[0]
+    assert (primary.epoch, primary.owner, primary.dead_man) == (0, 2, Stamp(0))
 
 
 def after(two, pair, *steps):

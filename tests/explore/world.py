@@ -8,6 +8,7 @@ answer is lost.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from failoverd.core.facts.cluster import (
     Evidence,
@@ -32,6 +33,20 @@ LEASE_NAME = "arming"
 NAMES = tuple(NodeName(name) for name in ("pg1", "pg2", "pg3"))
 
 
+class Stamp(NamedTuple):
+    """The epoch in which failoverd left something on a host. It is true even for epoch 0."""
+
+    epoch: int
+
+
+class Requester(NamedTuple):
+    """The daemon that asks a host to act."""
+
+    number: int = 0
+    """The daemon's number if there are two, and otherwise 0."""
+    claims_epoch_zero: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class Server:
     """One server and its host. `process` is up, hung, dead, or clean (shut down)."""
@@ -39,20 +54,20 @@ class Server:
     process: str = UP
     host: bool = True
     recovery: bool = True
-    guard: int = 0
-    """The epoch (failover number) in which failoverd wrote standby.signal here, or 0."""
-    frozen: int = 0
-    """The epoch (failover number) in which the standby's replication was frozen, or 0."""
+    guard: Stamp | None = None
+    """Set while the server has a standby.signal that failoverd wrote."""
+    frozen: Stamp | None = None
+    """Set while the standby's replication is frozen."""
     epoch: int = 0
     """The highest epoch that its host has seen."""
-    owner: int = 0
-    """The daemon that owns that epoch, or 0 if there is only one daemon."""
+    owner: int | None = None
+    """The number of the daemon that owns that epoch. Epoch 0 has none until a daemon claims it."""
     timeline: int = 1
     position: int = 100
     follows: str = "pg1"
     """The upstream in the standby's own settings."""
-    dead_man: int = 0
-    """The epoch of the armed dead-man switch, or 0 if there is none."""
+    dead_man: Stamp | None = None
+    """Set while the dead-man switch is armed."""
     fired: bool = False
     gate: GateState = GateState.UNSUPPORTED
     boot: int = 0
@@ -95,14 +110,22 @@ class Server:
     def is_gate_closed(self) -> bool:
         return self.gate is GateState.CLOSED
 
+    def in_epoch(self, epoch: int, requester: Requester) -> Server | None:
+        """Return the server after the host program's `take_epoch`, or None if that refuses."""
+        is_of_another = epoch == self.epoch and self.owner not in (None, requester.number)
+        if epoch < self.epoch or is_of_another:
+            return None
+        is_stored = epoch > self.epoch or (requester.claims_epoch_zero and self.keeps_lease)
+        return replace(self, epoch=epoch, owner=requester.number) if is_stored else self
+
     def released(self) -> Server:
         """Return the server without its lease. Its markers may stay behind for any time."""
-        return replace(self, dead_man=0, witnesses=frozenset(), expired=False, unmarking="")
+        return replace(self, dead_man=None, witnesses=frozenset(), expired=False, unmarking="")
 
     def unpowered(self) -> Server:
         """Return the server after a loss of power. A lease stays on its disk, and has expired."""
         gate = GateState.CLOSED if self.gate_closes_at_boot else self.gate
-        dead_man = self.dead_man if self.keeps_lease else 0
+        dead_man = self.dead_man if self.keeps_lease else None
         return replace(
             self, process=DEAD, fired=False, start_requested=False, starting=False, unmarking="",
             dead_man=dead_man, expired=bool(dead_man), gate=gate, gate_closes_at_boot=False,
@@ -164,7 +187,7 @@ class World:
         server, timeline = self[name], max(other.timeline for other in self.servers) + 1
         history = (*server.history, (server.timeline, server.position))
         return self.having(
-            name, replace(server, recovery=False, guard=0, timeline=timeline, history=history)
+            name, replace(server, recovery=False, guard=None, timeline=timeline, history=history)
         )
 
     def fires(self, name: NodeName) -> World:
@@ -173,7 +196,7 @@ class World:
         guard = server.guard or server.dead_man
         process = DEAD if server.process in (UP, HUNG) else server.process
         return self.having(
-            name, replace(server, process=process, guard=guard, dead_man=0, fired=True)
+            name, replace(server, process=process, guard=guard, dead_man=None, fired=True)
         )
 
     def started_by_unit(self, name: NodeName) -> World:
