@@ -69,7 +69,7 @@ read_epoch_in() {
 		epoch=$(readlink "$1")
 		owner=${epoch#*,} epoch=${epoch%%,*}
 	elif [ -e "$1" ]; then
-		{ read -r epoch owner <"$1"; } 2>/dev/null
+		{ { read -r epoch owner && [ "$epoch$owner" = 0 ] && read -r owner; } <"$1"; } 2>/dev/null
 	else
 		return 0
 	fi
@@ -94,13 +94,16 @@ take_epoch() {
 		"$@"
 		return 0
 	fi
+	# Older programs read only the first line. They must not see an owner of epoch 0, because an
+	# older daemon with a new journal would be refused before it could take a higher epoch.
+	if [ "$FD_epoch" -eq 0 ]; then epoch_text=0$LINE_END$FD_owner; else epoch_text="$FD_epoch $FD_owner"; fi
 	{
-		{ [ -d "$HOST_STATE" ] || mkdir -p "$HOST_STATE"; } && printf '%s %s\n' "$FD_epoch" "$FD_owner" >"$EPOCH_FILE.new" &&
+		{ [ -d "$HOST_STATE" ] || mkdir -p "$HOST_STATE"; } && printf '%s\n' "$epoch_text" >"$EPOCH_FILE.new" &&
 			put_in_place "$EPOCH_FILE.new" "$EPOCH_FILE" "$HOST_STATE/.."
 	} 2>/dev/null &
 	keeps=$!
 	"$@"
-	wait "$keeps" || replace_with_spare "$HOST_STATE/spares" "$EPOCH_FILE" "$FD_epoch $FD_owner$LINE_END" ||
+	wait "$keeps" || replace_with_spare "$HOST_STATE/spares" "$EPOCH_FILE" "$epoch_text$LINE_END" ||
 		cannot "$(unwritten "$EPOCH_FILE")"
 }
 

@@ -315,6 +315,8 @@ async def test_epoch_zero_is_shared_until_a_daemon_claims_it(primary):
     for owner, claim in (("other", "yes"), ("other", ""), ("one", "yes")):
         refused = await client.act("unguard", epoch="0", owner=owner, claim=claim)
         assert (refused.exit_status, refused.field("verdict")) == (14, "stale_epoch"), owner
+    (file,) = (primary.directory / "host-state").glob("*.epoch")
+    assert file.read_text().splitlines()[0].split() == ["0"], "older programs must see no owner"
     assert (await client.act("unguard", epoch="1", owner="other")).done
 
 
