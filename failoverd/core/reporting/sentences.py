@@ -467,6 +467,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "seen_healthy": "that the primary was healthy",
     "is_presumed": "whether the primary is only presumed",
     "highest_epoch": "the number of the latest failover that the database hosts know of",
+    "claims_epoch_zero": "that this failoverd claims the database hosts",
     "calibrations": "that failoverd can see a server's PostgreSQL processes over SSH",
     "standby_timelines": "a standby's timeline",
     "lacking_data": "which standbys lack table data",
