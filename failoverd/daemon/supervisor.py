@@ -42,7 +42,7 @@ from failoverd.core.reconcile.dead_man import (
 )
 from failoverd.core.reconcile.keeper import keeper_order, keeps_last_order, standby_groups
 from failoverd.core.reconcile.sync_standbys import unnamed_receivers
-from failoverd.core.state.daemon_restart import follower_machine, take_over_machine
+from failoverd.core.state.daemon_restart import follower_machine, newer_machine, take_over_machine
 from failoverd.core.state.effects import SetSynchronous
 from failoverd.core.state.events import (
     Command,
@@ -378,7 +378,7 @@ class Supervisor:
         """
         if not self.leadership.accept():
             return
-        newest = self.machine if shared is None or shared.epoch < self.machine.epoch else shared
+        newest = self.machine if shared is None else newer_machine(shared, self.machine)
         self._journaled.lead(take_over_machine(newest, self.machine, clock.monotonic()))
         self._journaled.wake_at = clock.monotonic()
         self._effects.begin(group, self._journaled.resume(self.policy))

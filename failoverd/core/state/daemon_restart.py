@@ -67,6 +67,11 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
     return restored if state.resuming else incident_over(restored)
 
 
+def newer_machine(shared: Machine, own: Machine) -> Machine:
+    """Return the cluster state that the daemons share, unless this daemon's own is newer."""
+    return own if (shared.epoch, shared.has_epoch) < (own.epoch, own.has_epoch) else shared
+
+
 def take_over_machine(shared: Machine, own: Machine, now: Instant) -> Machine:
     """Resume from the cluster state that another daemon journaled, as after a restart.
 

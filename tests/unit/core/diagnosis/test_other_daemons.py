@@ -9,9 +9,10 @@ import pytest
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import ClusterView, DaemonReport, Instant, Lsn
 from failoverd.core.reporting.sentences import observation_lines
-from failoverd.core.state.daemon_restart import follower_machine, take_over_machine
+from failoverd.core.state.daemon_restart import follower_machine, newer_machine, take_over_machine
 from failoverd.core.state.effects import Fence, Promote
 from failoverd.core.state.events import Observed, OperatorPause
+from failoverd.core.state.machine import Machine, with_owned_epoch
 from failoverd.core.state.states import Fencing, Starting, Suspect, Watching
 from failoverd.daemon.journaled_machine import (
     EffectsToStart,
@@ -103,6 +104,15 @@ def test_new_leader_resumes_failover_under_same_epoch():
     assert resumed.state == Starting(resuming=True)
     assert (resumed.epoch, resumed.visit) == (previous.epoch, previous.visit + 1)
     assert resumed.incident == previous.incident
+
+
+def test_new_leader_prefers_its_own_state_only_to_an_older_one():
+    unused, claimed = Machine(), with_owned_epoch(Machine())
+    assert (claimed.epoch, claimed.has_epoch) == (0, True)
+    for older, newer in ((unused, claimed), (claimed, Machine(epoch=1))):
+        assert newer_machine(older, newer) is newer
+        assert newer_machine(newer, older) is newer
+    assert newer_machine(claimed, replace(claimed)) is claimed
 
 
 def test_new_leader_does_not_use_previous_leaders_lsn_timestamp():
