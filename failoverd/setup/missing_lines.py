@@ -49,7 +49,7 @@ class MissingLinesError(SetupError):
     def __init__(self, lines: Sequence[Lines]) -> None:
         super().__init__(
             "\n".join([
-                "these changes are yours to make, so nothing was changed.",
+                "nothing was changed, because your templates first need these changes.",
                 *map(str, lines),
                 "Then run the same command again.",
             ])

@@ -9,6 +9,7 @@ from failoverd.core.facts.cluster import NodeName, Now
 from failoverd.core.failover.displaced import is_displaced
 from failoverd.core.failover.power_off import why_not_power_off
 from failoverd.core.failover.preconditions import (
+    RuleCode,
     preview_failover,
     trial_election,
 )
@@ -103,6 +104,7 @@ def survey_of(
         by_hand=by_hand,
         obstacles=preview.obstacles,
         commands=preview.commands,
+        is_paused=RuleCode.PAUSED in preview.rules,
         means=timing,
     )
     can_elect = findings.own.in_daemon or not policy.keeper

@@ -114,6 +114,8 @@ def failover_possible(survey: Survey) -> Check | None:
     otherwise = "first fix the other failed checks"
     if shut_down := listed(survey.memory.shut_down_standbys, none=""):
         otherwise = f"let {shut_down} boot again"  # During a reboot, no other check fails.
+    elif survey.is_paused:  # Resuming early could disturb the work for which it was paused.
+        otherwise = "finish the work for which failoverd is paused; `failoverd status` shows how"
     return fails(message, *(fixes or [here(otherwise)]))
 
 
@@ -396,10 +398,7 @@ def own_certificates(survey: Survey) -> Check | None:
 
 
 def _own_certificate(certificate: OwnCertificate, now: WallTime) -> Check:
-    renew = here(
-        f"ls -l {shell_word(certificate.file)}",
-        "replace that certificate file; failoverd needs no restart",
-    )
+    renew = here(f"replace {certificate.file} with a renewed one", "failoverd needs no restart")
     is_needed = certificate.is_needed
     concern = decisions.OWN_CERTIFICATE_EXPIRES if is_needed else decisions.API_CERTIFICATE_EXPIRES
     check = judge_certificate(

@@ -927,8 +927,7 @@ def _replication_certificate(survey: Survey, node: NodeName, file: NodeCertifica
     """Never fail, because an expiry does not end a connection. The trial logins show its harm."""
     concern = decisions.REPLICATION_CERTIFICATE_EXPIRES
     subject = f"the replication login's TLS certificate in {file.file}"
-    note = "replace that certificate file; the next connection uses it"
-    renew = as_root(node, f"ls -l {shell_word(file.file)}", note)
+    renew = here(f"replace {file.file} on {node} with a renewed one", "the next connection uses it")
     check = judge_certificate(concern, subject, file.ends_at - survey.at, renew)
     return warns(concern, check.sentence, renew) if check.failed else check
 

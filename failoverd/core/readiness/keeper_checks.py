@@ -149,7 +149,8 @@ def _node_problems(survey: Survey, node: NodeName) -> Iterator[Check]:
     verdict = fails if would_hang else partial(warns, decisions.KEEPER_UNUSABLE)
     result = f", so commits would hang after a failover to {node}" if would_hang else ""
     if refusal := survey.found.keeper_logins.get(node):
-        fix = here("failoverd setup --keeper", "this adds the keeper's login to pg_hba.conf")
+        note = "this applies the keeper's password and its rule in pg_hba.conf"
+        fix = here("failoverd setup --keeper", note)
         yield verdict(f"the keeper cannot log in to {node} ({refusal}){result}", fix)
     senders = server.settings.get("max_wal_senders", "")
     if senders.isdecimal() and int(senders) < len(policy.nodes):

@@ -455,6 +455,7 @@ class Survey:
     """The reasons why a failover would not start now, or would not succeed."""
     commands: tuple[str, ...] = ()
     """Commands with which an operator can remove what currently prevents a failover."""
+    is_paused: bool = False
     shared: LeadershipStatus | None = None
     """The leadership status, or None if this daemon runs alone as far as it knows."""
     means: FailoverTiming = field(default_factory=FailoverTiming)

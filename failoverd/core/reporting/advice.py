@@ -39,7 +39,7 @@ def expectation(
     if condition is FailsOver.NEVER:
         # A step can make the diagnosis clear, and so set off a failover.
         is_moot = has_steps and machine.diagnosis is Diagnosis.UNCLEAR
-        return "" if is_moot else "This alone does not trigger a failover."
+        return "" if is_moot else "The primary's present state triggers no failover by itself."
     manual_reason = _why_not_automatic(condition, machine, policy)
     if manual_reason:
         return f"There will be no automatic failover, because {manual_reason}."

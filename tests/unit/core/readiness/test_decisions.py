@@ -164,6 +164,11 @@ def test_fix_for_a_standby_that_was_shut_down_is_to_boot_it():
     assert checks_of(survey, "failover_possible")[0].fix == "let pg2 boot again"
 
 
+def test_fix_during_a_timed_pause_does_not_blame_other_checks():
+    survey = whole(obstacles=("failoverd is paused",), is_paused=True)(healthy())
+    assert "paused" in checks_of(survey, "failover_possible")[0].fix
+
+
 def test_login_to_a_server_that_has_just_stopped_is_no_hazard():
     survey = login_fails(PG1, LoginPurpose.STREAM_AS_ROLE, outcome=LoginOutcome.UNREACHABLE)(
         healthy()
