@@ -125,8 +125,11 @@ async def retain_wal(effect: RetainWal, context: EffectContext) -> SlotsMaintain
     if effect.slots:
         primary = context.memory.primary
         positions = primary and await _read_positions(attempt.at(primary), effect.slots)
-        if not (positions and positions.starts):
+        if not positions:
             raise attempt.not_done("the primary's replication slots could not be read")
+        if not positions.starts:  # As after `remove`. The next poll shows what is left to retain.
+            sentence = f"The primary no longer retains WAL for the slot {listed(effect.slots)}"
+            return SlotsMaintained(attempt.evidence(sentence))
         starts = positions.starts
     answer = attempt.done(await _retain(attempt, starts))
     sentence = f"{effect.node} no longer needs the slot {RETAINING_SLOT}"

@@ -64,7 +64,8 @@ async def lacking(context, *, archives=False):
 async def test_slot_follows_the_consumer_and_is_inherited(pair):
     primary, standby = pair
     context = context_of(pair, "vault")
-    assert isinstance(await perform(RETAIN, context), EffectFailed)
+    assert "no longer retains WAL" in (await perform(RETAIN, context)).evidence.sentence
+    assert postgres.sql(standby, SLOTS) == ""
     move_on(primary, standby)
     postgres.sql(primary, CREATE)
     assert isinstance(await perform(RETAIN, context), SlotsMaintained)
