@@ -131,7 +131,10 @@ def _verdict_of_checks(readiness: Readiness, *, is_unmonitored: bool = False) ->
     failed = sorted({check["check"] for check in readiness["checks"] if check["verdict"] == "fail"})
     if failed:
         return f"The check{'s' * (len(failed) > 1)} {they(failed, 'fails', 'fail')}."
-    opening = f"No check fails{', but no daemon monitors this cluster' if is_unmonitored else ''}."
+    # A standby's failure is only a warning if another standby could take over.
+    has_standby_failure = any(c.get("downgraded") and c.get("hazard") for c in readiness["checks"])
+    opening = "No check of the whole cluster fails" if has_standby_failure else "No check fails"
+    opening += ", but no daemon monitors this cluster." if is_unmonitored else "."
     return " ".join([opening, *_hazards(readiness)])
 
 

@@ -78,5 +78,7 @@ def _comparison_lines(running: CandidateComparison | str) -> Iterator[str]:
         yield from (f"  {line}" for line in running["reload_refusal"].splitlines())
     if running["needs_restart"]:
         yield "A reload cannot change the daemon section, so the file needs a restart of failoverd."
+        if running["reload_refusal"]:
+            yield "First fix the problem above, because it may also keep the daemon from starting."
     elif running["differences"] and not running["reload_refusal"]:
         yield "A reload would apply them."

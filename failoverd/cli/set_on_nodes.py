@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 
 import click
 
+from failoverd.changes import add_detail
 from failoverd.cli.context import Context, fail, say_unchanged
 from failoverd.cli.rolling_restart import is_active
 from failoverd.cli.rolling_restart_program import log_in, ssh_targets
@@ -48,6 +49,7 @@ def set_on_nodes(
             for node in [node for node in previews if is_lowered and not previews[node].running]:
                 away[node] = "it is stopped, and would not start with the lower value"
                 del previews[node]
+            add_detail("left_out", sorted(away))
             _print_plan(previews, away, primary, changes)
             if dry_run:
                 click.echo("Nothing was done.")
@@ -68,6 +70,7 @@ def set_on_nodes(
     for node, why in unconfirmed.items():
         click.echo(f"{node} has not confirmed the change: {why}", err=True)
     if missing := [*away, *unconfirmed]:
+        add_detail("left_out", sorted(missing))
         click.echo(
             f"Repeat this command for {listed(missing)} later. Until then, failoverd check reports"
             " the difference."

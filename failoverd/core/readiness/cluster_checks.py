@@ -111,7 +111,7 @@ def failover_possible(survey: Survey) -> Check | None:
     if survey.policy.nodes_in(site) == [survey.primary] and site and not survey.policy.leaves_site:
         note = f"then failoverd reload; or add a standby in site {site}"
         fixes.append(here("failover: {across_sites: automatic}", note))
-    otherwise = "first fix the other failed checks"
+    otherwise = "remove that obstacle; the other checks and `failoverd status` show how"
     if shut_down := listed(survey.memory.shut_down_standbys, none=""):
         otherwise = f"let {shut_down} boot again"  # During a reboot, no other check fails.
     elif survey.is_paused:  # Resuming early could disturb the work for which it was paused.

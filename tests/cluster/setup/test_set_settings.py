@@ -260,6 +260,8 @@ def test_stopped_standby_gets_the_change_unless_it_could_not_start_with_it(site)
         site.wait_until_up("pg2", is_up=False)
         assert "pg2 (not running):" in site.set("work_mem=6MB")
         assert "pg2 is left out: it is stopped" in site.set("max_connections=40")
+        repeated = site.run("set", "--yes", "--json", "max_connections=40")
+        assert json.loads(repeated.stdout)["left_out"] == ["pg2"]
     finally:
         servers.start(site.pair.standby)
     site.wait_until_up("pg2")

@@ -8,7 +8,7 @@ from threading import Barrier
 from click.testing import CliRunner
 
 from failoverd.cli import check_direct
-from failoverd.cli.check import check_lines
+from failoverd.cli.check import check_lines, verdict_of
 from failoverd.cli.main import cli
 from failoverd.config import load as load_module
 from tests.support.config_files import SHORT
@@ -40,6 +40,13 @@ def test_clusters_are_checked_concurrently_and_reported_in_order(tmp_path, monke
 def test_note_without_node_names_only_the_cluster():
     note = {"check": "keeper", "verdict": "pass", "node": "", "sentence": "streams", "note": True}
     assert "note  main: streams" in check_lines("main", {"checks": [note]}, everything=False)
+
+
+def test_verdict_does_not_deny_the_failure_of_a_standby():
+    hazard = "The check ssh_login fails on pg3."
+    result = {"check": "ssh_login", "verdict": "warn", "downgraded": True, "hazard": hazard}
+    verdict, _ = verdict_of({}, {"ready": True, "checks": [result]})
+    assert verdict == f"No check of the whole cluster fails. {hazard}"
 
 
 def test_last_line_is_the_verdict_if_a_check_fails(tmp_path, monkeypatch):
