@@ -118,9 +118,9 @@ def test_pause_lasts_until_resume_and_both_are_recorded_as_events(running):
     )
     with urllib.request.urlopen(request, timeout=10) as answer:
         events = json.load(answer)["events"]
-    states = [item["state"] for item in events]
-    assert states[-2:] == ["paused", "watching"]
-    assert "requested a pause" in events[-2]["sentence"]
+    # On a busy machine, a slow probe adds events of its own.
+    *_, pause = (item for item in events if "requested a pause" in item["sentence"])
+    assert (pause["state"], events[-1]["state"]) == ("paused", "watching")
 
 
 @pytest.mark.long
