@@ -86,7 +86,8 @@ def process_ids(site):
 def install_on_empty_hosts(site, control):
     predict_and_apply(control)
     site.start_clients(**LIGHT_LOAD)
-    site.wait_until_recovered()
+    site.wait_for_writes()  # pg3 is still an empty host.
+    site.wait(lambda: site.status()["nodes"]["pg2"]["receiver"] == "streaming", "pg2 streams")
     status = site.status()
     assert (status["primary"], list(status["nodes"])) == ("pg1", ["pg1", "pg2"])
     assert site.has_keeper
