@@ -258,7 +258,7 @@ async def _start_on_host(
     if node.replication is None:
         raise _failed(attempt, effect, "no replication role is configured")
     primary, slot = attempt.at(effect.primary), slot_for_rejoin(context, node.name)
-    purpose = {"method": "copy"} if effect.copied and request is None else {}
+    purpose = {"method": "copy"} if effect.copied else {}
     if shutdown and not effect.copied:
         purpose["shutdown"] = shutdown
     ready = await primary.act_now("rejoin_source", SOURCE_LIMIT_S, slot=slot, **purpose)

@@ -267,7 +267,7 @@ list_if_kept() { case ${1##*/} in old-* | wal-*) KEPT=$KEPT${KEPT:+, }$1 ;; esac
 # succeeds.
 verb_rejoin_source() {
 	may_act
-	[ "$FD_method" != copy ] || bound_slots first # an unattended copy may never use its slot
+	[ "$FD_method" != copy ] || bound_slots first # the slot may be new, and the copy may never use it
 	exec 9<&-
 	query not_ready "select not pg_is_in_recovery(),
 		('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int,

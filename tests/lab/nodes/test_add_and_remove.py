@@ -39,6 +39,7 @@ def test_cluster_grows_from_one_server_and_shrinks_back(lab):
         "streaming",
         ["pg2"],
     )
+    assert pg1.sql("show max_slot_wal_keep_size") != "-1"
     after = operator.config.read_text()
     assert "".join(line for line in after.splitlines(True) if "pg2:" not in line) == before
 
