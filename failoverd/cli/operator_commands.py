@@ -536,6 +536,7 @@ def drill(obj: Context, *, to: str | None, lose_slots: bool, force: bool) -> Non
     )
     after = obj.follow(lambda now: now["scheduled"] is None)
     for number in range(before["epoch"] + 1, after["epoch"] + 1):
+        click.echo(f"The report of switchover {number} says:")
         _print_incident_result(obj, number)
     if after["primary"] != home:
         fail(f"{after['primary']} is the primary, not {home}: {after['plan_ended']}")

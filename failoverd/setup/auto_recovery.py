@@ -72,4 +72,5 @@ def explanation(settings: Settings, *, is_strict: bool = False) -> str:
         lines.append("  - A primary that cannot be restarted is replaced despite the cooldown.")
     if "rebuild" in settings:
         lines.append("  - A standby that is too far behind is copied again. Its old data is kept.")
+    lines.append("Without it, failoverd waits in these cases.")
     return "\n".join(lines)

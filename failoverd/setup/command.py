@@ -443,7 +443,7 @@ def _set_up_servers(
         )  # fmt: skip
         _carry_out(wanted, plan, pending, shells, rotation)
         end_login_pause(pending, local, cluster)
-    elif not by_hand:
+    elif not (by_hand or wanted.is_second_pass):
         wanted.say("Everything is already set up.")
     if by_hand:
         wanted.unfinished_hosts.extend(step.node for step in by_hand)

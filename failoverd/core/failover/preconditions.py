@@ -347,7 +347,7 @@ def trial_election(
 
 def _why_switch_is_no_limit(machine: Machine) -> str:
     why = "" if machine.dead_man is None else machine.dead_man.why
-    return f"its dead-man switch was not armed{f': {why}' if why else ''}"
+    return f"the dead-man switch was not armed{f': {why}' if why else ''}"
 
 
 def election_after_power_off(

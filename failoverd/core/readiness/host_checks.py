@@ -523,9 +523,10 @@ def _fenced_node_result(survey: Survey, node: NodeName) -> Check:
     automatic = automatic and node not in survey.memory.forked
     when = "automatically" if automatic else "when you request it"
     once = "" if survey.view.report(node).host.look.ok else "once its host is back; "
+    why = "; this command only skips the wait" if automatic else ""
     return fails(
-        f"this old primary must not run as a primary: it rejoins as a standby {when}",
-        here(f"failoverd rejoin {shell_word(node)}", f"{once}never start this node manually"),
+        f"this old primary is not a standby yet: it rejoins {when}",
+        here(f"failoverd rejoin {shell_word(node)}", f"{once}never start this node manually{why}"),
     )
 
 

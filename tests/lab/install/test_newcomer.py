@@ -49,6 +49,7 @@ def test_readme_leads_from_one_server_to_an_explained_failover(lab):
                 "pg2 is the primary",
             )
     assert warned(outputs["setup"]) <= EXPECTED_WARNINGS
+    assert "already set up" not in outputs["setup"]
     assert outputs["report"].startswith("# Incident 1 of")
     assert "pg1 crashed, pg2 took over" in outputs["report"]
     assert "no data was lost" in outputs["report"]

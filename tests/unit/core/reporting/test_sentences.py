@@ -268,4 +268,4 @@ def test_block_by_unseen_writes_says_that_the_switch_was_not_armed():
     cluster = healthy_cluster()
     cluster.machine = replace(cluster.machine, dead_man=None)
     cluster.sees(gone(), detached_standby(), after=20).loses_primary_host()
-    assert "because its dead-man switch was not armed" in cluster.state.why
+    assert "because the dead-man switch was not armed" in cluster.state.why
