@@ -45,7 +45,7 @@ def headline(
     details = dict.fromkeys(line for p in verdict["problems"] for line in p["detail"].split("\n"))
     last = "" if has_open_incident(status) else _last_failover(status, now, is_balanced=is_balanced)
     # A problem is named before the advice about it.
-    lines = filter(None, (" ".join(left_over), *details, last))
+    lines = filter(None, (" ".join(left_over), *details, last, _cooldown(status)))
     return (" ".join(first), _forecast(status)), list(lines)
 
 
@@ -453,6 +453,14 @@ def _forecast(status: Status) -> str:
     if crash == host_loss:
         return f"If {primary} crashed or its host were lost, {crash}."
     return f"If {primary} crashed, {crash}. If its host were lost, {host_loss}."
+
+
+def _cooldown(status: Status) -> str:
+    """Name the cooldown if the forecast says that a crash would cause only a restart."""
+    left_s = status.get("cooldown_remaining_s")
+    if not (left_s and _forecast(status) and status["coverage"]["crash"]["action"] == "restart"):
+        return ""
+    return f"The cooldown lasts another {span(left_s)}. To end it: failoverd ack"
 
 
 def _response(coverage: FaultCoverage) -> str:

@@ -106,7 +106,7 @@ def _with_boot_first(way: WayOut, machine: Machine) -> WayOut:
     if node is None or not way.steps or machine.promotion_requested or machine.writers:
         return way
     first, *others = way.steps
-    advice = f"First see if {node} is rebooting or can be powered on, since it has every commit."
+    advice = f"Before that, see if {node} is rebooting or can be powered on. It has every commit."
     return replace(way, steps=(replace(first, detail=f"{advice} {first.detail}".rstrip()), *others))
 
 

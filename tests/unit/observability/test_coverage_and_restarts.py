@@ -14,6 +14,7 @@ from failoverd.core.state.effects import Restart
 from failoverd.core.state.results import NOT_STARTED, EffectFailed, Restarted
 from failoverd.daemon.notifications import restart_notices
 from failoverd.observability import log
+from failoverd.observability.headline import headline
 from failoverd.observability.history import Incidents
 from tests.support.builders import PAIR, WORDS
 from tests.support.reported import Reported, reported
@@ -95,6 +96,15 @@ async def test_restarted_standby_is_shown_counted_and_listed(tmp_path):
     assert (row["outcome"], row["restarted"]) == ("standby_restarted", ["pg2"])
     assert cluster.metric("restarts_total", node="pg2", role="standby") == 1
     assert notices(cluster) == []
+
+
+def test_status_names_the_cooldown_that_turns_a_failover_into_a_restart():
+    cluster = reported(PAIR)
+    assert headline(cluster.status(), cluster.now.wall)[1] == []
+    cluster.machine = replace(cluster.machine, last_confirmed=cluster.now.wall)
+    (_, forecast), details = headline(cluster.status(), cluster.now.wall)
+    assert forecast.startswith("If pg1 crashed, it would be restarted.")
+    assert details[-1] == "The cooldown lasts another 10 min. To end it: failoverd ack"
 
 
 @pytest.mark.parametrize("host_replies_first", [True, False])

@@ -41,7 +41,7 @@ def test_primary_that_could_not_hand_over_is_said_to_be_shut_down_and_worth_boot
         cluster.sees(gone(), ALONE)
     cluster.answered(Fence, FAILED)
     assert "pg1's host was shut down" in cluster.reads()["status"].splitlines()[0]
-    assert "First see if pg1 is rebooting" in cluster.reads()["status"]
+    assert "Before that, see if pg1 is rebooting" in cluster.reads()["status"]
 
 
 def test_cancelled_shutdown_does_not_explain_a_later_outage():
