@@ -36,6 +36,8 @@ class Slept:
     life: int
     excused: bool
     """Whether its commits are exempt from the invariants only because the host was suspended."""
+    highest_timeline: int
+    """The highest timeline of any server at that moment. A higher one shows a promotion."""
 
 
 def _watched_name(host: Host) -> str:
@@ -64,7 +66,7 @@ class DeadManChecks:
         if self.world.now - self.stood_still.get(server.name, -9.0) < FIRES_AWAKE_S:
             # Commits between resuming and firing are a known limit (docs/two-primaries.md).
             excused = not (server.standby_signal or server.powered_off)
-            self.slept[server.name] = Slept(server.life, excused)
+            self.slept[server.name] = Slept(server.life, excused, self._highest_timeline)
         elif server.may_commit() and not excused and not self._booted_unseen(d, server):
             self.fail(f"{d.name} takes {server.name} for ended by its dead-man, and it is not")
         if not server.standby_signal:
@@ -191,12 +193,16 @@ class DeadManChecks:
             host = self.world.hosts[name]
             if not (host.runs and host.server.life == slept.life and host.server.may_commit()):
                 self.awake.pop(name, None)
-            elif self._given_back(host.server):
+            elif self._highest_timeline <= slept.highest_timeline and self._given_back(host.server):
                 self.awake.pop(name, None)
                 del self.slept[name]
                 host.server.powered_off &= not slept.excused
             elif self.world.now - self.awake.setdefault(name, self.world.now) > FIRES_AWAKE_S:
                 self.fail(f"{name} has been awake for {FIRES_AWAKE_S:.0f} s, and is not ended")
+
+    @property
+    def _highest_timeline(self) -> int:
+        return max(server.timeline for server in self.world.servers())
 
     def _given_back(self, server: Server) -> bool:
         """Return whether the failover was given up, and the node kept, before any promotion."""
