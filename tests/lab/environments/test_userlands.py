@@ -75,6 +75,7 @@ def full_pass(user):
     sees(user, lambda: "fail" not in verdicts(user).values(), "no check fails")
 
 
+@pytest.mark.campaign
 def test_full_pass_on_postgresql_13_with_pgdg_layout_behind_nat(lab):
     user = Newcomer(lab, hosts=FreshPgdg)
     pg1, pg2 = lab.servers

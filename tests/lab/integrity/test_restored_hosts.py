@@ -64,9 +64,8 @@ def wait_until_blocked_by_restore(site) -> None:
     site.assert_holds(lambda: True, 8, "no standby is promoted")
 
 
-@pytest.mark.parametrize(
-    "keeper", [True, pytest.param(False, marks=pytest.mark.campaign)], ids=["keeper", "async"]
-)
+@pytest.mark.campaign
+@pytest.mark.parametrize("keeper", [True, False], ids=["keeper", "async"])
 def test_restored_standby_is_promoted_only_on_an_operators_command(lab, tmp_path, keeper):
     site = FailoverdSite.build(lab, keeper=keeper)
     old, (standby,) = site.primary, site.standbys

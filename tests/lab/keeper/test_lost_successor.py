@@ -31,6 +31,7 @@ def accepts(site, *words) -> bool:
     return site.monitor.failoverd(*words, check=False).returncode == 0
 
 
+@pytest.mark.campaign
 def test_old_primary_takes_over_with_the_keepers_wal_of_the_next_timeline(lab):
     site = FailoverdSite.build(lab, keeper=True)
     pg1, pg2 = site.servers

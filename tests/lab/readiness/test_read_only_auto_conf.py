@@ -14,6 +14,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(300)]
 FILE = f"{DATA_DIR}/postgresql.auto.conf"
 
 
+@pytest.mark.campaign
 def test_standby_with_a_write_protected_file_replaces_a_lost_host(lab):
     can_be_turned_off(lab)
     servers = _, pg2 = lab.pair(synchronous=False)

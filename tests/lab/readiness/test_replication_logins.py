@@ -25,6 +25,7 @@ def with_quorum(servers):
     return servers
 
 
+@pytest.mark.campaign
 def test_changed_replication_password_fails_the_check(lab):
     w = planned(lab, servers=with_quorum(lab.trio()), rate=20)
     becomes(lab, "pass", "replication_login", "pg3")

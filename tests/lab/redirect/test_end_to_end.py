@@ -148,6 +148,7 @@ def test_moving_the_virtual_ip_keeps_the_hosts_secondary_addresses(lab, rights):
     assert lab.monitor.metric("failoverd_redirect_leads_to_primary") == 1
 
 
+@pytest.mark.campaign
 def test_proxies_and_application_are_verified_after_each_change_of_roles(lab):
     servers = pg1, pg2 = lab.pair(synchronous=False)
     proxy = balancer.Balancer(lab)

@@ -30,6 +30,7 @@ def install_responder(site):
     return result.stdout
 
 
+@pytest.mark.campaign
 def test_responder_answers_without_the_daemon_and_is_removed_by_undo(lab):
     site = FailoverdSite(lab, 1, DebianServer)
     site.create_cluster()

@@ -65,7 +65,8 @@ def test_lost_primary_is_replaced_although_a_standbys_root_disk_is_full(lab, fil
     site.assert_never_two_primaries()
 
 
-@pytest.mark.parametrize("file_system", ["xfs", pytest.param("ext4", marks=campaign)])
+@campaign
+@pytest.mark.parametrize("file_system", ["xfs", "ext4"])
 def test_primary_with_a_full_root_disk_restarts_while_its_standby_is_down(lab, file_system):
     """PostgreSQL itself needs nothing from that disk to start."""
     site = build(lab, file_system)

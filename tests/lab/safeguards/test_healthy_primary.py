@@ -20,9 +20,8 @@ pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.timeout(400)]
 FILL_DEV_SHM = "mount -o remount,size=16M /dev/shm; cat /dev/zero >/dev/shm/export.tmp; df /dev/shm"
 
 
-@pytest.mark.parametrize(
-    "absence", [pytest.param("daemon_stopped", marks=pytest.mark.campaign), "monitor_off"]
-)
+@pytest.mark.campaign
+@pytest.mark.parametrize("absence", ["daemon_stopped", "monitor_off"])
 def test_primary_survives_a_bulk_load_without_the_daemon(lab, absence):
     """The standby needs about four seconds to receive 20 MB, and never stops streaming."""
     site = FailoverdSite.build(lab)

@@ -10,6 +10,7 @@ from bench.storms import Storm, harsh_cluster
 
 @pytest.mark.lab
 @pytest.mark.systemd
+@pytest.mark.campaign
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", [1])
 def test_cluster_keeps_its_promises_in_a_harsh_storm(lab, seed):
