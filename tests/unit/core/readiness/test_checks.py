@@ -376,7 +376,7 @@ BROKEN = [
      "if pg1 failed now, no standby would take over: it waits", "failoverd ack"),
     ("failover_possible", lambda s: policy(mode=Mode.MANUAL)(whole(obstacles=("mode",))(s)), FAIL,
      "mode", "mode: automatic"),
-    ("failover_possible", whole(obstacles=("no candidate",)), FAIL, "no candidate", "first fix"),
+    ("failover_possible", whole(obstacles=("no candidate",)), FAIL, "no candidate", "obstacle"),
     ("fence_rungs", finds(rungs={PG1: (AGENT_TIMEOUT,)}), WARN, "Connection timed out",
      "action=status"),
     ("fence_rungs",
