@@ -129,6 +129,7 @@ REFUSING = (
         "busy",
         GREEDY_CROWD.begin,
         GREEDY_CROWD.end,
+        also=frozenset({"blind"}),  # On a busy machine, the crowd also starves the daemon.
         own=True,
         prepare=few_slots,
     ),
