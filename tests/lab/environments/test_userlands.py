@@ -8,6 +8,7 @@ import pytest
 
 from tests.lab.harness.faults.nat import PUBLIC_NETWORK, public_address, put_behind_nat
 from tests.lab.harness.faults.standby_lag import fill, hold_back
+from tests.lab.harness.hosts.majors import OF_THE_LAB
 from tests.lab.harness.hosts.pgdg import PGDG_BIN, PGDG_DATA, UNIT, PgdgHost
 from tests.lab.harness.hosts.server import quoted
 from tests.lab.harness.hosts.userlands import FULL_SYNCS, USERLANDS, Userland
@@ -28,7 +29,8 @@ class FreshPgdg(FreshHost, PgdgHost):
 
 
 def fresh(userland):
-    return type("Fresh", (FreshHost, userland.host()), {})
+    major = int(userland.requires.get("major", OF_THE_LAB))
+    return type("Fresh", (FreshHost, userland.host(major)), {})
 
 
 def sees(user, condition, what):

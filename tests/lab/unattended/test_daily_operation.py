@@ -10,6 +10,7 @@ from tests.lab.harness.clusters.booted import RECOVERY_S
 from tests.lab.harness.clusters.installed import InstalledCluster
 from tests.lab.harness.hosts.powered import DebianServer, PgdgServer
 from tests.lab.harness.lab import Lab
+from tests.lab.harness.operators.safeguards import is_gate_open
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(400)]
 
@@ -37,11 +38,8 @@ def cluster(shared_cluster, lab):
 
 
 def wait_for_gate(cluster, server, *, closed):
-    def is_closed():
-        return any((server.home / ".failoverd/gate").rglob("closed"))
-
     cluster.wait_until(
-        lambda: is_closed() == closed, 30, f"the gate of {server.name} has closed={closed}"
+        lambda: is_gate_open(server) != closed, 30, f"the gate of {server.name} has closed={closed}"
     )
 
 
