@@ -72,8 +72,8 @@ types: .venv/ready ## run mypy in strict mode, and pyright in strict mode on the
 docs: .venv/ready ## regenerate the generated pages in docs/
 	$(BIN)/python -m tests.docs.generate
 
-sim: .venv/ready ## run all simulator scenarios, a thousand random seeds and the model check (seven minutes)
-	$(BIN)/python -m tests.sim.campaign --scenarios --explore --seeds $(or $(SEEDS),1000) --seconds $(or $(SECONDS_AT_MOST),480)
+sim: .venv/ready ## run all simulator scenarios, a thousand random seeds and the model check (up to half an hour; SECONDS_AT_MOST)
+	$(BIN)/python -m tests.sim.campaign --scenarios --explore --seeds $(or $(SEEDS),1000) --seconds $(or $(SECONDS_AT_MOST),86400)
 
 clean: ## remove the virtual environment and caches
 	rm -rf .venv .mypy_cache .ruff_cache .pytest_cache .cache
@@ -105,7 +105,7 @@ ci: .venv/ready ## run everything that CI runs (root)
 	$(MAKE) lint
 	$(BIN)/python -m compileall -q failoverd # lab hosts cannot cache bytecode
 	$(BIN)/pytest $(AT_ONCE_IN_CI) $(AGAIN) -m '$(WITHOUT_ROOT)' tests
-	$(MAKE) sim
+	$(MAKE) sim SECONDS_AT_MOST=300 # `make qualify` runs all of it
 	$(MAKE) lab AT_ONCE_IN_LAB="$(AT_ONCE_IN_LAB) $(AGAIN)"
 	$(MAKE) bench-once
 

@@ -17,14 +17,19 @@ from tests.explore.walks import random_walk
 from tests.explore.ways_out import BY_STEPS, HOST_NAMED, UNATTENDED, WaysOut, status_steps
 
 QUICK = ("the very beginning", "two manual changes", "a manual change and orders")
-LONG = ("nothing is done in observe mode", "a manual change, and an operator who adopts and fences")
+SLOW = (
+    pytest.param("nothing is done in observe mode", marks=pytest.mark.long),
+    pytest.param(
+        "a manual change, and an operator who adopts and fences", marks=pytest.mark.campaign
+    ),
+)
 WALKS = 3
 LOST_HOST = Scenario(Budget(losses=1), most_states=10)
 """Without a fence agent or a dead-man switch, only an operator can replace a lost primary."""
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("name", [*QUICK, *(pytest.param(n, marks=pytest.mark.long) for n in LONG)])
+@pytest.mark.parametrize("name", [*QUICK, *SLOW])
 def test_way_out_exists_from_every_state(name):
     scenario = SCENARIOS[name]
     ways_out = WaysOut(scenario.policy)

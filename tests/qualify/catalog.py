@@ -43,6 +43,7 @@ TEST_ESTIMATES_S = {
     "": 10,
 }
 """The first key that occurs in a test's path applies."""
+SCENARIO_PARTS = 8
 
 
 def environment() -> dict[str, str]:
@@ -87,7 +88,12 @@ def campaign(
 
 
 def simulations() -> Iterator[Unit]:
-    for first in range(501, 1501, 100):  # `make sim` ends with number 500.
+    """Yield all of `make sim`, which CI cuts short, and as many seeds again."""
+    for part in range(1, SCENARIO_PARTS + 1):
+        command = "python -m tests.sim.campaign --scenarios --seeds 0 --workers 1"
+        command += f" --part {part} {SCENARIO_PARTS}"
+        yield campaign(f"sim part {part}", command, r"^[1-9]\d* runs, ", 200)
+    for first in range(1, 1001, 100):
         command = f"python -m tests.sim.campaign --first {first} --seeds 200 --workers 1"
         yield campaign(f"sim-long from {first}", command, r"^[1-9]\d* runs, ", 150)
     command = "python -m tests.explore.pair --faults 1 --standbys 1 --passes 0"
@@ -155,7 +161,7 @@ def other_versions() -> Iterator[Unit]:
 
 
 CAMPAIGNS: dict[Callable[[], Iterator[Unit]], tuple[str, ...]] = {
-    simulations: ("sim-long", "explore"),
+    simulations: ("sim", "sim-long", "explore"),
     mutations: ("mutations",),
     storms: ("harsh-storms", "keeper-storms", "bench-storms-mix"),
     ways_out: ("ways-out",),

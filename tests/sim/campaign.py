@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import gc
 import os
+import random
 import re
 import sys
 from collections import Counter, deque
@@ -80,7 +81,7 @@ def outcomes_of(name: str, plans: dict[str, Plan]) -> list[Outcome]:
 
 def run_batch(names: list[str]) -> Figures:
     """Run the named scenarios or seeds and return their totals."""
-    totals, plans = Figures(), dict(scenarios()) if not names[0].isdigit() else {}
+    totals, plans = Figures(), {} if all(map(str.isdigit, names)) else dict(scenarios())
     for name in names:
         totals.runs += 1
         for outcome in outcomes_of(name, plans):
@@ -164,12 +165,23 @@ def seeds_of(number: int) -> tuple[int, ...]:
     return tuple(first + number // period for first, period in periods if number % period == 0)
 
 
+def scripted_runs() -> list[str]:
+    """Return the regression seeds and the scenarios, mixed so that a time limit omits no family."""
+    names = [name for name, _ in scenarios()]
+    random.Random(0).shuffle(names)
+    return [*map(str, REGRESSION_SEEDS), *names]
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--first", type=int, default=1)
     parser.add_argument("--seeds", type=int, default=1000)
     parser.add_argument("--scenarios", action="store_true", help="run all scenarios first")
     parser.add_argument("--only", default="", help="run only the scenarios that match this regex")
+    parser.add_argument(
+        "--part", type=int, nargs=2, default=(1, 1), metavar=("K", "N"),
+        help="run only part K of N of the scenarios",
+    )  # fmt: skip
     parser.add_argument("--explore", action="store_true", help="also explore one small scenario")
     parser.add_argument("--workers", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--seconds", type=float, default=1e9, help="start no run after this long")
@@ -177,9 +189,8 @@ def main() -> int:
     options = parser.parse_args()
     numbers = range(options.first, options.first + options.seeds // 2)
     seeds = [str(seed) for number in numbers for seed in seeds_of(number)]
-    named = []
-    if options.scenarios:
-        named = [*(name for name, _ in scenarios()), *map(str, REGRESSION_SEEDS)]
+    part, parts = options.part
+    named = scripted_runs()[part - 1 :: parts] if options.scenarios else []
     named = [name for name in named if re.search(options.only, name)]
     began = perf_counter()
     worlds = [SMALLEST] if options.explore else []

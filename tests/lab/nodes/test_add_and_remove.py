@@ -12,7 +12,7 @@ from tests.lab.harness.machine import BIN_DIR
 from tests.lab.harness.operators.add_and_remove import Growing, our_files, slots
 from tests.support.written import block
 
-pytestmark = [pytest.mark.lab, pytest.mark.timeout(500)]
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(500)]
 
 YES, NO = "y", "n"
 ADD, REMOVE = (block("nodes.md", f"failoverd {verb}", __file__) for verb in ("add", "remove"))
@@ -91,7 +91,6 @@ def test_cluster_grows_from_one_server_and_shrinks_back(lab):
     assert [file.name for file in lab.monitor.etc.iterdir()] == ["config.yaml"]
 
 
-@pytest.mark.campaign
 @pytest.mark.systemd
 @pytest.mark.parametrize("kind", [DebianServer, PgdgServer])
 def test_setup_creates_standby_in_place_of_default_cluster_only_after_a_question(lab, kind):
@@ -147,7 +146,6 @@ def hide(host, directory):
     host.run(["mount", "-t", "tmpfs", "-o", "mode=755,size=1m", "hidden", directory])
 
 
-@pytest.mark.campaign
 def test_unsuitable_host_is_refused_with_every_reason_before_any_change(lab):
     operator = Growing(lab, empty=1)
     pg1, pg2 = lab.servers
@@ -199,7 +197,6 @@ def test_unsuitable_host_is_refused_with_every_reason_before_any_change(lab):
     pg2.wait_until_streaming()
 
 
-@pytest.mark.campaign
 def test_node_is_no_candidate_while_it_is_copied_and_can_be_removed_meanwhile(lab):
     operator = Growing(lab, empty=2)
     pg1, pg2, pg3 = lab.servers
@@ -219,7 +216,6 @@ def test_node_is_no_candidate_while_it_is_copied_and_can_be_removed_meanwhile(la
     operator.sees(lambda: operator.is_protected("pg2", "pg3"), "the switch relies on both")
 
 
-@pytest.mark.campaign
 def test_remove_keeps_unmanaged_guarantee_and_works_without_the_host(lab):
     operator = Growing(lab, empty=2)
     pg1, pg2, pg3 = lab.servers
@@ -248,7 +244,6 @@ def test_remove_keeps_unmanaged_guarantee_and_works_without_the_host(lab):
     assert (slots(pg1), our_files(pg2)) == ([], [])
 
 
-@pytest.mark.campaign
 def test_lost_primary_is_removed_only_after_its_fence_is_confirmed(lab):
     operator = Growing(lab, empty=1)
     pg1, pg2 = lab.servers
