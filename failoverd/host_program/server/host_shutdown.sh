@@ -12,6 +12,10 @@
 # otherwise outlive its standbys, and acknowledge commits that they never get.
 GUARD_WAIT=350 LONGEST_WAIT=430 WAIT_AFTER_DISARMING=100
 
+# The fence interrupts a slow shutdown, which would have sent all WAL to a lagging standby. The daemon
+# then copies that WAL, so each of its requests for WAL extends the wait, up to the unit's timeout.
+WAIT_FOR_SALVAGE=1000
+
 # The daemon reads the session's name in its next poll, which the loss of its own session triggers.
 ANNOUNCE="set application_name = 'failoverd_shutdown';
 select count(pg_terminate_backend(pid)) from pg_stat_activity where application_name like 'failoverd/%' and state = 'idle';"
@@ -26,11 +30,11 @@ FIND_CHECKPOINTER="select pid, pg_is_in_recovery() from pg_stat_activity where b
 
 announce_shutdown() {
 	read_now
-	WAITED=0 COUNTED=$NOW needed_at=$NOW
+	WAITED=0 COUNTED=$NOW needed_at=$NOW last_reader=''
 	find_running_server || return 0
 	read_gate
 	if read_armed; then was_armed=yes; else was_armed=no; fi
-	rm -f "$GATE/checkpoint"
+	rm -f "$GATE/checkpoint" "$GATE/wal_needed"
 	write_state_note "$GATE/shutdown" "$BOOT_ID,$$" || return 0
 	server=$(printf '%s\n' "$FIND_CHECKPOINTER" | sql 2) || return 0
 	case $server in *'|t') is_standby=yes ;; *'|f') is_standby=no ;; *) return 0 ;; esac
@@ -56,6 +60,7 @@ find_running_server() {
 
 must_delay_shutdown() {
 	read_now
+	! is_wal_needed || return 0
 	if [ "$was_armed" = no ] || [ -e "$DATA/postmaster.pid" ] || read_armed; then needed_at=$NOW; fi
 	[ "$((NOW - needed_at))" -lt "$WAIT_AFTER_DISARMING" ] || return 1
 	{ [ "$is_standby" = no ] && is_finishing_work; } || WAITED=$((WAITED + NOW - COUNTED))
@@ -65,6 +70,13 @@ must_delay_shutdown() {
 	else
 		[ "$WAITED" -lt "$GUARD_WAIT" ]
 	fi
+}
+
+# After a rollback, which removes the guard, only the reboot can bring writes back.
+is_wal_needed() {
+	[ -e "$DATA/standby.signal" ] && has_note "$GATE/wal_needed" && reader=$(read_note "$GATE/wal_needed") || return 1
+	if [ "$reader" != "$last_reader" ] || [ -e "/proc/$reader" ]; then last_reader=$reader read_at=$NOW; fi
+	[ "$((NOW - ${read_at:-0}))" -lt "$WAIT_FOR_SALVAGE" ]
 }
 
 # Succeed if the daemon's checkpoint is being written, or its fence is shutting the server down.

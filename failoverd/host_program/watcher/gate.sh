@@ -54,6 +54,13 @@ write_permit() { write_state_note "$GATE/permit" "$BOOT_ID,$1"; }
 
 revoke_permit() { ! has_note "$GATE/permit" || rm -f "$GATE/permit"; }
 
+# If this host is shutting down, keep it up while this request runs and for a while afterwards. A
+# standby may lack WAL that only this host has.
+delay_shutdown_for_wal() {
+	read_gate
+	! has_note "$GATE/shutdown" || write_state_note "$GATE/wal_needed" "$$" || :
+}
+
 # Succeed if this server's start path goes through the gate. Otherwise GATE_PROBLEM is the reason.
 is_gate_attached() {
 	GATE_PROBLEM="the start gate is not installed"

@@ -16,7 +16,7 @@ WAL_BYTES, RECORD_BYTES = 100_000_000, 1_000_000
 
 
 def test_shutdown_of_the_host_sends_all_wal_to_a_lagging_standby(lab):
-    """A clean shutdown waits until the standby has all WAL, which takes about 20 s here."""
+    """A clean shutdown would take about 20 s. The fence interrupts it, and a salvage follows."""
     cluster = InstalledCluster.build(lab)
     primary, (standby,) = cluster.primary, cluster.standbys
     lab.network.limit_rate(primary, standby, "8mbit")

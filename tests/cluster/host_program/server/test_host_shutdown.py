@@ -17,7 +17,7 @@ from tests.cluster.harness.start_gate import install_gate
 
 pytestmark = pytest.mark.long
 
-LONGEST_DELAY_S = 5
+LONGEST_DELAY_S, WAIT_FOR_SALVAGE_S = 5, 10
 ANNOUNCED = "select pid from pg_stat_activity where application_name = 'failoverd_shutdown'"
 CHECKPOINTS = "do $$ begin loop execute 'checkpoint'; end loop; end $$"
 CHECKPOINTER = "select pid from pg_stat_activity where backend_type = 'checkpointer'"
@@ -93,3 +93,28 @@ async def test_disarming_ends_the_wait_only_once_the_server_has_stopped(
             assert announcement.poll() is None
             postgres.stop(primary)
             assert announcement.wait(10) == 0
+
+
+async def test_host_stays_up_for_the_wal_that_an_interrupted_shutdown_did_not_send(
+    primary, standby, monkeypatch
+):
+    gate, host = install_gate(primary), host_client(primary)
+    await host.act("gate", mode="closed")
+    postgres.wait_until_streaming(primary, standby)
+    monkeypatch.setenv("FAILOVERD_GATE_CHILD", "yes")
+    start = postgres.sql(primary, "select pg_current_wal_lsn()")
+    receiver = int(postgres.sql(standby, "select pid from pg_stat_wal_receiver"))
+    lengthen_wait(gate)
+    os.kill(receiver, signal.SIGSTOP)
+    try:
+        with gate.spawn("--shutdown") as announcement:
+            wait_until(lambda: postgres.sql(primary, ANNOUNCED), "the shutdown is announced")
+            assert (await host.act("stop", mode="fast", fast_seconds="1")).done
+            await asyncio.sleep(LONGEST_DELAY_S)
+            assert announcement.poll() is None
+            asked_at = time.monotonic()
+            assert (await host.act("wal_end", start=start, timeline="1")).done
+            assert announcement.wait(30) == 0
+            assert time.monotonic() - asked_at > WAIT_FOR_SALVAGE_S
+    finally:
+        os.kill(receiver, signal.SIGCONT)
