@@ -7,7 +7,6 @@ and the old one is kept under another name.
 from __future__ import annotations
 
 import contextlib
-import itertools
 import os
 import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
@@ -125,7 +124,10 @@ def _open(path: Path, mode: str = "rw") -> sqlite3.Connection:
 
 
 def _migrate(path: Path) -> None:
-    with contextlib.closing(_open(path, "ro")) as db:  # Read-only leaves SQLite's log untouched.
+    # Read-only leaves SQLite's log untouched, but cannot roll back an interrupted transaction. The
+    # file is outside WAL mode while it is being created or migrated.
+    needs_rollback = path.with_name(f"{path.name}-journal").exists()
+    with contextlib.closing(_open(path, "rw" if needs_rollback else "ro")) as db:
         (version,) = db.execute("PRAGMA user_version").fetchone()
     if version > SCHEMA_VERSION:
         raise JournalFailed(
@@ -229,11 +231,18 @@ def replace_file(
             db.execute("INSERT INTO sqlite_sequence VALUES ('records', ?)", (last,))
     if path.with_name(f"{path.name}-wal").exists():
         raise JournalFailed(f"{path} is open in another program, or its disk is failing")
-    places = (path.with_name(f"{path.stem}-{why}-{n}{path.suffix}") for n in itertools.count(1))
-    aside = next(place for place in places if not place.exists())
+    aside = _next_name(path, why)
     os.link(path, aside)
     put_in_place(new, path)
     return aside
+
+
+def _next_name(path: Path, why: str) -> Path:
+    """Return a name for a replaced file. The newest has the highest number, even after a gap."""
+    prefix = f"{path.stem}-{why}-"
+    numbers = (file.stem.removeprefix(prefix) for file in path.parent.glob(f"{prefix}*"))
+    highest = max((int(number) for number in numbers if number.isdecimal()), default=0)
+    return path.with_name(f"{prefix}{highest + 1}{path.suffix}")
 
 
 def _copy_incidents(db: sqlite3.Connection, clusters: Sequence[str]) -> None:

@@ -99,16 +99,20 @@ def test_old_incidents_are_listed_reported_and_explained(journal):
     assert done.count(False) == 1  # No redirect target is configured.
 
 
-def test_documented_downgrade_restores_the_old_journal(old_journal, tmp_path):
+@pytest.mark.parametrize("earlier_numbers", [(), (1,), (2, 9)], ids=str)
+def test_documented_downgrade_restores_the_old_journal(old_journal, tmp_path, earlier_numbers):
+    earlier = {f"journal-before-{number}.sqlite3" for number in earlier_numbers}
+    for name in earlier:
+        (tmp_path / name).write_text("of an earlier upgrade")
     with closing(sqlite3.connect(tmp_path / "journal.sqlite3")) as db:
         db.executescript(old_journal)
         was = list(db.iterdump())
     Journal(tmp_path).close()
     (tmp_path / "journal.sqlite3-wal").write_text("of a daemon that was killed")
     paths = {"/var/lib/failoverd": str(tmp_path)}
-    commands = block("upgrade.md", "journal-before-1.sqlite3", __file__, **paths)
+    commands = block("upgrade.md", "journal-before-", __file__, **paths)
     subprocess.run(["sh", "-ec", commands], check=True)
-    assert {file.name for file in tmp_path.glob("journal*")} == {"journal.sqlite3"}
+    assert {file.name for file in tmp_path.glob("journal*")} == {"journal.sqlite3", *earlier}
     with closing(sqlite3.connect(tmp_path / "journal.sqlite3")) as db:
         assert db.execute("PRAGMA user_version").fetchone() == (2,)
         assert list(db.iterdump()) == was

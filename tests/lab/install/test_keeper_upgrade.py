@@ -62,7 +62,7 @@ def test_upgrade_and_downgrade_move_the_keeper_between_the_units(lab):
         wait_for_keeper(cluster, KEEPER_UNIT)
     with cluster.commits_flowing("the downgrade"):
         cluster.monitor.systemctl("stop", "failoverd")
-        cluster.monitor.run(["sh", "-ec", block("upgrade.md", "journal-before-1", JOURNAL_TEST)])
+        cluster.monitor.run(["sh", "-ec", block("upgrade.md", "journal-before-", JOURNAL_TEST)])
         install(cluster.monitor, old)
         cluster.monitor.systemctl("start", "failoverd")
         wait_for_keeper(cluster, DAEMON_UNIT)

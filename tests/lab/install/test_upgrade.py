@@ -108,7 +108,7 @@ def update_scripts(cluster, monitor):
 
 def downgrade(cluster, *, restores_journal):
     monitor = cluster.monitor
-    journal = block("upgrade.md", "journal-before-1", JOURNAL_TEST).splitlines()
+    journal = block("upgrade.md", "journal-before-", JOURNAL_TEST).splitlines()
     monitor.path(INSTALLED_FROM).write_bytes(debian_package_of(PREVIOUS.commit).read_bytes())
     with undisturbed(cluster, "the downgrade"):
         monitor.systemctl("stop", "failoverd")

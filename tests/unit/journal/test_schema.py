@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 import random
+import shutil
+import signal
 import sqlite3
+import subprocess
+import sys
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -21,7 +26,7 @@ from failoverd.journal.errors import JournalCorrupt, JournalError, JournalFailed
 from failoverd.journal.records import Basis
 from failoverd.journal.schema import SCHEMA_VERSION
 from failoverd.journal.store import Journal
-from tests.support.journal_files import KEPT, in_a_file_system
+from tests.support.journal_files import CHECKOUT, KEPT, in_a_file_system
 from tests.support.journal_records import all_records, keep, records_of, without_view
 from tests.support.scripted_failover import POLICY, WALL, Story, evidence, failover
 
@@ -109,6 +114,34 @@ async def test_journal_of_each_version_is_read_and_upgraded(kept, tmp_path):
     journal.close()
     with closing(sqlite3.connect(tmp_path / "state/journal.sqlite3")) as db:
         assert db.execute("PRAGMA user_version").fetchone() == (SCHEMA_VERSION,)
+
+
+MIGRATE = """
+import pathlib, sys
+from failoverd.journal.database_file import open_database
+open_database(pathlib.Path(sys.argv[1]))
+"""
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed")
+def test_migration_that_was_killed_before_any_commit_is_finished_at_the_next_start(tmp_path):
+    """Outside WAL mode, SQLite commits by removing a file."""
+    for number in itertools.count(1):
+        file = tmp_path / str(number) / "journal.sqlite3"
+        file.parent.mkdir()
+        with closing(sqlite3.connect(file)) as db:
+            db.executescript((KEPT / f"schema-{SCHEMA_VERSION - 1}.sql").read_text())
+            db.execute("PRAGMA journal_mode = WAL")
+        kill = f"inject=/^unlink:signal=KILL:when={number}"
+        command = ["strace", "-qq", "-e", "/^unlink", "-e", kill, sys.executable, "-c", MIGRATE]
+        run = subprocess.run([*command, file], cwd=CHECKOUT, capture_output=True, check=False)
+        with closing(Journal(file.parent)) as journal:
+            assert journal.latest("main").memory.primary == "pg2"
+            assert journal.older_files()
+        if run.returncode != -signal.SIGKILL:
+            break
+    assert (run.returncode, number > 3) == (0, True), run.stderr
 
 
 def test_every_schema_version_has_a_fixture():
