@@ -59,7 +59,7 @@ ln -sfn python3 "%{buildroot}%{private}/bin/python"
 %post
 %{select_python}
 systemd-sysusers failoverd.conf
-chgrp failoverd /etc/failoverd
+install -d -m 750 -o root -g failoverd /etc/failoverd
 # The unit also creates this directory, but `failoverd check` may run before the first start.
 install -d -m 700 -o failoverd -g failoverd /var/lib/failoverd
 
@@ -97,7 +97,8 @@ fi
 
 %files
 %defattr(-,root,root,-)
-%dir %attr(750,root,root) %verify(not group) /etc/failoverd
+# The post scriptlet creates this. Unpacking it would reset its group, and lock the running daemon out.
+%ghost %dir %attr(750,root,root) %verify(not group) /etc/failoverd
 /usr/bin/failoverd
 %dir %{private}
 %dir %{private}/bin

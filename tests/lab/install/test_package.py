@@ -163,6 +163,9 @@ def test_rpm_installs_fails_over_upgrades_and_keeps_data_on_removal(lab, built, 
     output_of(CHECKOUT / "packaging/rpm/build", tmp_path / "tree", f"{__version__}.1", tmp_path)
     (upgrade,) = tmp_path.glob("*.rpm")
     incidents, old_pid = monitor.failoverd("history").stdout, monitor.show("MainPID")
+    # The daemon reads its secrets while the files are unpacked, before any scriptlet could help it.
+    monitor.rpm("--reinstall", "--nodeps", "--noscripts", monitor.bring(package))
+    assert monitor.run(["stat", "-c", "%G", "/etc/failoverd"]).stdout == "failoverd\n"
     monitor.rpm("--upgrade", "--nodeps", monitor.bring(upgrade))
     assert (monitor.show("ActiveState"), monitor.show("UnitFileState")) == ("active", "enabled")
     assert monitor.show("MainPID") != old_pid
