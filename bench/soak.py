@@ -9,6 +9,7 @@ files, threads, journal size, event loop lag or failover time have grown by the 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import os
 import random
 import signal
@@ -28,7 +29,7 @@ from failoverd.demo import pair as pairs
 from failoverd.demo import postgres
 from failoverd.demo.pair import CLUSTER
 from tests.cluster.harness.demo_pair import demo_pair
-from tests.support.releases import NoHistoryError, release_before
+from tests.support.releases import PREVIOUS, NoHistoryError, release_before
 from tests.support.waiting import wait_until
 
 JOURNAL_MB = 32
@@ -81,16 +82,9 @@ class Soak:
     # Actions.
 
     def start(self, package: Path | None = None) -> None:
-        before = os.environ.get("PYTHONPATH")
-        try:
-            if package is not None:
-                os.environ["PYTHONPATH"] = str(package)
+        # `python -m` prefers the package in its working directory, even to one in PYTHONPATH.
+        with contextlib.chdir(package or Path.cwd()):
             self.daemon = watched.start(self.config, self.port, self.place / "daemon.log")
-        finally:
-            if package is not None:
-                os.environ.pop("PYTHONPATH")
-                if before is not None:
-                    os.environ["PYTHONPATH"] = before
         self.wait_until_well()
 
     def restart(self) -> None:
@@ -115,6 +109,7 @@ class Soak:
         for file in (self.place / "state").glob("journal*"):
             file.unlink()
         self.start(package)
+        assert f'version="{PREVIOUS.version}"' in (self.daemon.get("/metrics") or "")
         self.crash()
         self.restart()
 
@@ -263,8 +258,6 @@ def _make_quick(config: Path, pair: pairs.Pair, interval: str) -> None:
     replication = {"user": pairs.REPLICATOR, "password_file": str(secret)}
     document["clusters"][CLUSTER] |= {**QUICK, "replication": replication}
     document["clusters"][CLUSTER]["detection"] |= {"interval": interval, "fresh_interval": interval}
-    # The previous release, which the soak test also runs, rejects this key.
-    del document["clusters"][CLUSTER]["postgres"]["unrelated_managers"]
     document["daemon"]["journal_size"] = f"{JOURNAL_MB}MB"
     config.write_text(yaml.safe_dump(document))
 
