@@ -24,6 +24,12 @@ SECOND_PROBE_AT_ONCE = Mutation(
     "TWO_LOOKS_APART_S = 0.01",
     "A crash counts after the threshold's number of rounds, although no time has passed.",
 )
+LOSS_NOT_REPORTED = Mutation(
+    "loss-not-reported",
+    "return exact_loss(loss, end, confirmed.switch_point)",
+    "return replace(exact_loss(loss, end, confirmed.switch_point), lost_bytes=0)",
+    "The report omits the loss of commits that did not wait for a standby.",
+)
 
 
 def rejoined_node_leaves_again():
@@ -49,6 +55,12 @@ def crash_with_a_threshold_of_two_rounds():
     return plan(Fault(5.5, "crash", "writer"), policy=policy(failures=2))
 
 
+def loss_of_commits_that_did_not_wait():
+    from tests.sim.model.plan import plan_of
+
+    return plan_of(5236)
+
+
 def violation(scenario, defect=None):
     assert defect is None or plant(defect)
     from tests.sim.simulation import run_plan
@@ -64,6 +76,7 @@ def violation(scenario, defect=None):
         (rejoined_node_leaves_again, REJOINED_NODE_FORGOTTEN, "beyond every standby's"),
         (freeze_by_a_daemon_that_dies, CATALOG["beside-another-daemon"], "frozen by others"),
         (crash_with_a_threshold_of_two_rounds, SECOND_PROBE_AT_ONCE, "after one look"),
+        (loss_of_commits_that_did_not_wait, LOSS_NOT_REPORTED, "is proven, and commits"),
     ],
 )
 def test_scenario_violates_the_invariant_only_with_the_defect(scenario, defect, message):
