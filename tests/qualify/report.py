@@ -23,8 +23,10 @@ def summary(units: Sequence[Unit], record: Record, commit: str) -> str:
         counted = counts(units, record, on_commit)
         return ", ".join(f"{counted[column]} {column}" for column in COLUMNS)
 
+    repeated = sum(_failed_attempt(unit, record, commit) is not None for unit in units)
+    caveat = f"Of those that passed, {repeated} failed at an earlier attempt.\n" if repeated else ""
     return (
-        f"Of {len(units)} units on commit {commit[:8]}: {in_words(commit)}.\n"
+        f"Of {len(units)} units on commit {commit[:8]}: {in_words(commit)}.\n{caveat}"
         f"With the latest result on any commit: {in_words(None)}."
     )
 
@@ -73,9 +75,9 @@ def _table(units: Sequence[Unit], record: Record, commit: str) -> Iterator[str]:
         yield f"{name:24}{cells}{_duration(sum(map(record.expected_s, members))):>10}"
 
 
-def _failed_attempt(unit: Unit, record: Record) -> Result | None:
+def _failed_attempt(unit: Unit, record: Record, commit: str | None = None) -> Result | None:
     """Return an attempt that failed on the same commit as the unit's latest result, a pass."""
-    last = record.latest(unit)
+    last = record.latest(unit, commit)
     if last is None or last.outcome is not Outcome.PASSED:
         return None
     attempts = record.results(unit, last.commit)

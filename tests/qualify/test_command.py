@@ -160,7 +160,8 @@ def test_results_count_only_on_their_commit_and_a_repeated_failure_is_listed(che
     assert [qualify(units), qualify(units), qualify(units, "--select=failed")] == [1, 1, 0]
     assert "second attempt:\n  flaky\n" in capsys.readouterr().out
     assert qualify([*units, script("new")], "--summary") == 0
-    assert ": 1 passed, 0 failed, 0 skipped, 1 not run." in capsys.readouterr().out
+    output = capsys.readouterr().out
+    assert ": 1 passed, 0 failed, 0 skipped, 1 not run.\nOf those that passed, 1 failed" in output
     commit()
     assert (qualify(units, "--report"), qualify(units, "--summary")) == (1, 0)
     output = capsys.readouterr().out

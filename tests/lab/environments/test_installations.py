@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import time
 
 import pytest
 
@@ -13,6 +14,7 @@ from tests.lab.harness.clusters.installations import (
     described,
     draw,
     exactly,
+    fault_of,
     holds,
     pairs,
     smallest,
@@ -45,6 +47,20 @@ DEMANDING = (
 @pytest.mark.parametrize("only", DEMANDING)
 def test_guarantees_hold_in_unusual_installation(lab, only):
     holds(lab, exactly(only.split()))
+
+
+@pytest.mark.campaign
+@pytest.mark.lab
+def test_two_primaries_are_not_hidden_by_a_timeout_that_would_be_retried(tmp_path):
+    def promote_and_time_out(lab, _):
+        _, pg2 = servers = lab.pair(synchronous=False)
+        ledger = lab.app.start_ledger(servers, rate=50)
+        pg2.sql("select pg_promote()")
+        ledger.wait_for(20)
+        raise AssertionError("not within 1 s")
+
+    why = fault_of(OURS, tmp_path, time.monotonic() + 100, promote_and_time_out)
+    assert why.startswith("two primaries")
 
 
 @pytest.mark.long

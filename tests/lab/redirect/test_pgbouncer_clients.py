@@ -71,7 +71,8 @@ def test_open_transaction_fails_no_other_client_of_a_switchover(lab):
         assert command.returncode == 0
         clients.wait_for_commits(cluster.pg1)
     sys.stdout.write(f"longest stall: {clients.longest_stall_s:.2f} s\n")
-    assert (clients.errors, clients.lost_on(cluster.pg1)) == ([], set())
+    clients.assert_nothing_lost(cluster.pg1)
+    assert clients.errors == []
     assert clients.longest_stall_s < PAUSE_TIMEOUT_S + 1
 
 

@@ -42,7 +42,8 @@ def test_documented_command_reboots_all_hosts_without_a_client_error(lab, kind, 
             f"Run {run}: {time.monotonic() - began:.0f} s, {len(clients.times())} commits,"
             f" longest stall {stalls_s[-1]:.2f} s\n"
         )
-        assert (clients.errors, clients.lost_on(successor)) == ([], set())
+        clients.assert_nothing_lost(successor)
+        assert clients.errors == []
         assert output.startswith("Applications ")
         assert "No failover would" not in output
         assert output.endswith("It is safe to do that now.\n")
@@ -92,7 +93,8 @@ def test_same_command_continues_after_each_failure(lab):
         )
         reboots.hosts_return = True
         assert reboots.finish()[0] == 0
-    assert (clients.errors, clients.lost_on(pg2)) == ([], set())
+    clients.assert_nothing_lost(pg2)
+    assert clients.errors == []
     assert (len(cluster.promotions()), reboots.counts) == (1, {"pg1": 1, "pg2": 1})
 
 

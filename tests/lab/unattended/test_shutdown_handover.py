@@ -77,8 +77,8 @@ def test_every_route_follows_and_pgbouncers_clients_only_wait(lab):
             cluster.shut_down(old, way)
             assert_handed_over(cluster, old, since)
             pooled.wait_for_commits(cluster.primary)
+        pooled.assert_nothing_lost(cluster.primary)
         assert pooled.errors == []
-        assert not pooled.lost_on(cluster.primary)
         routes.wait_for_commits(cluster, clients)  # The old primary is still off.
         outages_s = {route: routes.longest_gap_s(c, since) for route, c in clients.items()}
         print(outages_s)  # noqa: T201

@@ -1,5 +1,6 @@
 """The check for two primaries accepts a failover and finds each overlap. It needs no lab."""
 
+import ast
 import re
 
 import pytest
@@ -41,3 +42,17 @@ def test_loss_fails_without_a_retry():
     lost = Lost([commit("pg1", 1, 1798481139.123456)])
     with pytest.raises(AssertionError, match=NEVER_RETRIED):
         assert lost == ()
+
+
+def test_helpers_name_a_loss_in_a_message_of_their_own():
+    """Only in a test module does pytest add the values to an assertion's message."""
+    helpers = [f for f in (CHECKOUT / "tests/lab").rglob("*.py") if not f.name.startswith("test_")]
+    sources = {file: text for file in helpers if "lost" in (text := file.read_text())}
+    silent = [
+        f"{file}:{node.lineno}"
+        for file, source in sources.items()
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.Assert) and node.msg is None
+        if re.search(r"\blost(_on|_commits)?\b", ast.unparse(node.test))
+    ]
+    assert silent == []

@@ -130,7 +130,7 @@ class Capture(SlotCluster):
         self.connector.run(["touch", "/tmp/pgbench.off"])
         signal_all(self.connector, "pgbench", signal.SIGKILL)
         lost = ledger.check(primary).lost
-        assert may_lose_commits or lost == ()
+        assert may_lose_commits or not lost, repr(lost)
         self.wait_for_delivery()
         acknowledged = {commit.id for commit in set(ledger.commits) - set(lost)}
         assert acknowledged - self.connector.delivered("ledger") == set()

@@ -717,15 +717,22 @@ def ended_by(until: float) -> Iterator[None]:
         signal.setitimer(signal.ITIMER_REAL, 0)
 
 
-def fault_of(installation: Installation, logs: Path, until: float) -> str:
+def fault_of(
+    installation: Installation,
+    logs: Path,
+    until: float,
+    check: Callable[[Lab, Installation], None] = holds,
+) -> str:
     """Return why the installation fails, or an empty string. The evidence is saved in `logs`."""
     logs.mkdir(parents=True, exist_ok=True)
     directory = Path(tempfile.mkdtemp(dir=logs))
     with Lab.start(directory) as lab:
         try:
-            with ended_by(until):
-                holds(lab, installation)
-            lab.assert_never_two_primaries()
+            try:
+                with ended_by(until):
+                    check(lab, installation)
+            finally:  # This must come before any other failure, which may be retried.
+                lab.assert_never_two_primaries()
         except AssertionError as error:
             (directory / "why.txt").write_text(f"{error}\n{lab.evidence()}")
             lab.stop()  # The failure is returned, so leaving the lab must not raise it again.

@@ -98,7 +98,7 @@ def assert_guarantee_held(cluster: QuickCluster, primary: DatabaseHost) -> Accou
     """Assert that commits continue, and that none so far was lost or asynchronous."""
     cluster.ledger.wait_for(20, 60)
     account = cluster.ledger.check(primary, enough=40)
-    assert account.lost == ()
+    assert not account.lost, repr(account.lost)
     assert asynchronous_commits(cluster, primary) == set()
     return account
 

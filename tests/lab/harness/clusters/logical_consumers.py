@@ -115,7 +115,7 @@ class Feeding(SlotCluster):
         self.cluster.ledger.wait_for(100, 60)
         self.switch("pgbench", on=False)
         account = self.cluster.ledger.check(primary, enough=50)
-        assert may_lose_commits or account.lost == ()
+        assert may_lose_commits or not account.lost, repr(account.lost)
         primary.sql("insert into overlap values (-1)")
         self.reader.wait_for_sql("select count(*) from overlap where id = -1", "1", 90)
         self.cluster.wait_until(

@@ -73,5 +73,5 @@ def went_on(cluster: QuickCluster) -> None:
     """Assert that no acknowledged commit is lost and that pg1 accepted none after the failover."""
     cluster.ledger.wait_for()
     account = cluster.ledger.check(cluster.pg2)
-    assert account.lost == ()
+    assert not account.lost, repr(account.lost)
     assert account.timelines == (1, 2)

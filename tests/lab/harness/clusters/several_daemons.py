@@ -147,7 +147,7 @@ class SeveralDaemons(LabCluster[DatabaseHost]):
         self.ledger.wait_for(100)
         (primary,) = self.writable()
         account = self.ledger.check(primary, enough=100)
-        assert account.lost == ()
+        assert not account.lost, repr(account.lost)
         assert account.timelines == (1, 2), account.stretches
         assert primary is not self.pg1
         return account

@@ -186,6 +186,7 @@ class PooledClients:
         goal = len(self.times(server)) + 5
         wait_until(lambda: len(self.times(server)) >= goal, 60, "PgBouncer's clients commit")
 
-    def lost_on(self, server: DatabaseHost) -> set[str]:
+    def assert_nothing_lost(self, server: DatabaseHost) -> None:
         acknowledged = {line.partition("|")[0] for line in self._lines("commits")}
-        return acknowledged - set(server.sql("select id from ledger where id < 0").split())
+        lost = acknowledged - set(server.sql("select id from ledger where id < 0").split())
+        assert not lost, f"lost commits: {len(lost)}, such as {min(lost)}"
