@@ -57,7 +57,7 @@ count_commits() {
 			sub(/^[0-9]+: /, "", when); sub(/;.*/, "", when); if (!first) first = when; last = when }
 		/ desc: PREPARE / { xid = $0; sub(/.* tx: */, "", xid); prepared[xid + 0] }
 		/ desc: (COMMIT|ABORT)_PREPARED / { xid = $0; sub(/.*_PREPARED /, "", xid); delete prepared[xid + 0] }
-		/^pg_waldump: / { if (!said) said = $0 }
+		/^pg_waldump: / && !/first record is after/ { if (!said) said = $0 }
 		END {
 			for (xid in prepared) undecided++
 			print "commits=" commits + undecided
@@ -113,8 +113,11 @@ may_be_replaced() {
 }
 
 dump_commits() {
-	# shellcheck disable=SC2086 # two file names, or none
-	timeout -k 1 "${FD_seconds%.*}" "$FD_bin_dir/pg_waldump" "$@" $FILES 2>&1 | count_commits
+	{
+		# shellcheck disable=SC2086 # two file names, or none
+		timeout -k 1 "${FD_seconds%.*}" "$FD_bin_dir/pg_waldump" "$@" $FILES 2>&1
+		case $? in 124 | 137) printf '\npg_waldump: did not finish within %s s\n' "${FD_seconds%.*}" ;; esac
+	} | count_commits
 }
 
 # Set FILES to the first and last segment to read, or fail if the last one is missing. This is only

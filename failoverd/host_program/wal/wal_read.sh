@@ -162,9 +162,33 @@ waldump() {
 	timeout -k 1 "$FD_seconds" "$FD_bin_dir/pg_waldump" -p "$WINDOW" -s "$POSITION" "$@" "$SEGMENT" "$LAST_NAME"
 }
 
-# The line of a logical message can be megabytes long, and a shell's pattern matching takes
-# quadratic time.
-start_of_last_line() { tail -n 1 | cut -c 1-400; }
+# read_last_line START ARGUMENT...: set RECORD to the start of the last line that waldump prints. Fail
+# on a timeout, which must not look like the end of the WAL. The line of a logical message can be
+# megabytes long, and a shell's pattern matching takes quadratic time.
+read_last_line() {
+	RECORD=$({
+		waldump "$@" 2>/dev/null
+		case $? in 124 | 137) printf '\ntimeout\n' ;; esac
+	} | tail -n 1 | cut -c 1-400)
+	[ "$RECORD" != timeout ] || waldump_timed_out
+}
+
+waldump_timed_out() {
+	UNREAD="pg_waldump did not finish within $FD_seconds s"
+	return 1
+}
+
+# read_last_record START STATUS: set RECORD for WAL that is valid from START to the last available
+# byte. Printing is slow, so begin near the window's end if pg_waldump got there, with exit status 0.
+read_last_record() {
+	distance=$BEFORE_WAL window_end=$(((LAST + 1) * WAL_SEGMENT))
+	while [ "$2" = 0 ] && [ "$((window_end - distance))" -gt "$1" ]; do
+		read_last_line "$((window_end - distance))" || return 1
+		case $RECORD in *'lsn: '*) return 0 ;; esac
+		distance=$((distance * 2))
+	done
+	read_last_line "$1"
+}
 
 # Set LAST_RECORD and WAL_END, in bytes, for the WAL in the window. On failure, UNREAD is the
 # reason.
@@ -173,7 +197,7 @@ read_window() {
 	while :; do
 		MESSAGE=$(waldump "$from" -r "$NEVER_WRITTEN" 2>&1 >/dev/null)
 		exit_status=$?
-		case $exit_status in 124 | 137) UNREAD="pg_waldump did not finish within $FD_seconds s" && return 1 ;; esac
+		case $exit_status in 124 | 137) waldump_timed_out || return 1 ;; esac
 		case $MESSAGE in *'could not find a valid record after'*) ;; *) break ;; esac
 		# The start is inside a long record or past the end, so retry from further back.
 		from=$(((from - 1) / WAL_SEGMENT * WAL_SEGMENT))
@@ -184,9 +208,8 @@ read_window() {
 	case $MESSAGE in
 	*'error in WAL record at '*) MESSAGE=${MESSAGE#*error in WAL record at } ;;
 	*'could not read'*', read '*' of '* | *'could not find file'* | *'No such file'* | '' | 'pg_waldump: first record is after '*)
-		# The WAL is valid up to the last available byte, so take the last record that is printed.
-		MESSAGE=$(waldump "$from" 2>/dev/null | start_of_last_line)
-		MESSAGE=${MESSAGE#*lsn: }
+		read_last_record "$from" "$exit_status" || return 1
+		MESSAGE=${RECORD#*lsn: }
 		MESSAGE=${MESSAGE%%,*}:
 		;;
 	*)
@@ -221,12 +244,12 @@ read_record_end() {
 		fi
 		;;
 	esac
-	record=$(waldump "$LAST_RECORD" -n 1 2>/dev/null | start_of_last_line)
-	left=${record#*len (rec/tot):*/}
+	read_last_line "$LAST_RECORD" -n 1 || return 1
+	left=${RECORD#*len (rec/tot):*/}
 	left=${left%%,*}
 	left=${left##* }
 	is_number "$left" || { UNREAD="the length of the last WAL record is unknown" && return 1; }
-	case $record in
+	case $RECORD in
 	*'desc: SWITCH'*) WAL_END=$(((LAST_RECORD / WAL_SEGMENT + 1) * WAL_SEGMENT)) && return 0 ;;
 	esac
 	reckon_record_end "$left"

@@ -329,3 +329,15 @@ def install_certificate(server: Server, passphrase: str = "") -> None:
     for file in (key, certificate):
         os.chown(file, owner.st_uid, owner.st_gid)
         file.chmod(0o600)
+
+
+def programs_with_stand_in(server: Server, name: str, script: str) -> str:
+    """Return a `bin_dir` in which a script replaces one program. `$real` is that program."""
+    folder = server.directory / "bin"
+    folder.mkdir()
+    for program in server.binaries.directory.glob("p[gos]*"):
+        if program.name != name:
+            (folder / program.name).symlink_to(program)
+    (folder / name).write_text(f"#!/bin/sh\nreal={server.binaries.directory / name}\n{script}\n")
+    (folder / name).chmod(0o755)
+    return str(folder)

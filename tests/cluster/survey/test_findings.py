@@ -44,13 +44,8 @@ async def test_trial_that_hangs_on_the_host_keeps_the_problem_that_it_found_befo
     findings, node = ReadinessFindings(), effect_context(primary).nodes["pg1"]
     postgres.sql(primary, "alter system set shared_preload_libraries = absent")
     assert await collect(findings, node, rehearsed=["pg1"]) == {}
-    folder = primary.directory / "bin"
-    folder.mkdir()
-    for program in primary.binaries.directory.glob("p[gs]*"):
-        (folder / program.name).symlink_to(program)
-    (folder / "postgres").write_text("#!/bin/sh\nexec sleep 30\n")
-    (folder / "postgres").chmod(0o755)
-    node = replace(node, arguments={**node.arguments, "bin_dir": str(folder)})
+    folder = servers.programs_with_stand_in(primary, "postgres", "exec sleep 30")
+    node = replace(node, arguments={**node.arguments, "bin_dir": folder})
     assert (await collect(findings, node, rehearsed=["pg1"]))["start"] > 3
     assert "absent" in findings.rehearsals["pg1"].start_problems[0]
 

@@ -211,3 +211,15 @@ async def test_count_without_any_wal_is_not_complete(diverged):
     (primary.data_dir / "pg_wal").rename(primary.directory / "wal")
     answer = await (await client_for(primary)).call("diverged", timeline="1", start=fork)
     assert (answer.field("commits"), answer.field("complete")) == ("0", "no"), answer.run
+
+
+async def test_count_that_times_out_is_not_complete(diverged):
+    primary, standby = diverged
+    fork = await fork_of(standby)
+    commits(primary, 2)
+    until = postgres.sql(primary, "select pg_current_wal_lsn();")
+    bin_dir = servers.programs_with_stand_in(primary, "pg_waldump", "exec sleep 30")
+    answer = await (await client_for(primary)).call(
+        "diverged", timeline="1", start=fork, until=until, seconds="1", bin_dir=bin_dir
+    )
+    assert (answer.field("commits"), answer.field("complete")) == ("0", "no")

@@ -29,14 +29,14 @@ def write(server, rows=1000):
     )
 
 
-async def wal_end(server, start, timeline=1):
+async def wal_end(server, start, timeline=1, **arguments):
     facts = await host_client(server).facts()
     return await host_client(server).call(
         "wal_end",
         system_identifier=facts.system_identifier,
         start=str(start),
         timeline=str(timeline),
-        seconds="20",
+        **{"seconds": "20", **arguments},
     )
 
 
@@ -203,3 +203,42 @@ async def test_wal_end_after_a_large_logical_message_is_found_quickly(primary):
     assert answer.done, answer.run.output
     assert Lsn.parse(answer.field("wal_end")) == end
     assert answer.run.duration_s < 10
+
+
+@pytest.fixture(params=servers.each_major())
+def filled(request, installations, work_dir, running):
+    """Provide a server whose last record continues in a segment that could not be created."""
+    server = running(servers.start_primary(installations(request.param), work_dir))
+    write(server)
+    servers.suspend_background_writers(server)
+    start = lsn(server)
+    emit = "select pg_logical_emit_message(false, 'test', repeat('x', 300000));"
+    ends = [Lsn.parse(word) for word in postgres.sql(server, emit * 60).split()]
+    write(server, 1)
+    postgres.kill(server)
+    segment = start.bytes >> 24
+    for file in (server.data_dir / "pg_wal").glob("0" * 7 + "1" + "?" * 16):
+        if int(file.name[8:], 16) > segment:
+            file.unlink()
+    return server, start, max(end for end in ends if end.bytes >> 24 == segment)
+
+
+async def test_end_of_a_full_last_segment_is_found_without_printing_all_of_it(filled):
+    server, start, end = filled
+    printed = server.directory / "printed"
+    script = f'"$real" "$@" >>{printed}.new; status=$?; tee -a {printed} <{printed}.new'
+    script += f"; rm {printed}.new; exit $status"
+    bin_dir = servers.programs_with_stand_in(server, "pg_waldump", script)
+    answer = await wal_end(server, start, bin_dir=bin_dir)
+    assert answer.field("wal_end") == str(end), answer.run.output
+    assert printed.read_text().count("\n") < 10
+
+
+async def test_output_that_a_timeout_cut_short_is_not_taken_for_the_end(filled):
+    server, start, _ = filled
+    script = (
+        'case $* in *" -r "* | *" -n "*) exec "$real" "$@" ;; esac; "$real" -n 1 "$@"; sleep 30'
+    )
+    bin_dir = servers.programs_with_stand_in(server, "pg_waldump", script)
+    answer = await wal_end(server, start, bin_dir=bin_dir, seconds="2")
+    assert (answer.field("verdict"), answer.field("wal_end")) == ("unread", "")
