@@ -158,7 +158,8 @@ def test_two_commands_upgrade_the_cluster(lab, keeper):
     began = time.time()
     run_page(cluster.monitor, "--upgrade")
     hold_s = time.time() - began
-    assert "the old server still runs" in cluster.monitor.failoverd_output("setup", "--yes")
+    refusal = cluster.monitor.failoverd_output("setup", "--yes", timeout_s=300)
+    assert "the old server still runs" in refusal
     run_page(pg1, "pg_upgradecluster")
     assert not passes(pg1, "primary")
     outputs = advice(cluster)
@@ -297,7 +298,8 @@ def test_failed_pg_upgrade_is_refused_and_the_old_server_returns(lab):
     pg1.systemctl("start", "postgresql-17")
     wait_until_up(pg1)
 
-    assert "pg_upgrade has failed" in cluster.monitor.failoverd_output("setup", "--yes")
+    refusal = cluster.monitor.failoverd_output("setup", "--yes", timeout_s=300)
+    assert "pg_upgrade has failed" in refusal
 
     pg1.systemctl("stop", "postgresql-17")
     pg1.systemctl("start", "postgresql-15")

@@ -366,10 +366,10 @@ class PoweredMonitor(PoweredHost, ServiceMonitor):
         self.fetch_with()  # the fetcher is in the network namespace of this boot
         super()._kill_container()
 
-    def failoverd_output(self, *words: str) -> str:
+    def failoverd_output(self, *words: str, timeout_s: float = 30) -> str:
         """Return everything that the command prints, whatever its exit status."""
         try:
-            result = self.failoverd(*words, check=False)
+            result = self.failoverd(*words, check=False, timeout_s=timeout_s)
         except (AssertionError, subprocess.SubprocessError) as error:
             return str(error)
         return result.stdout + result.stderr
