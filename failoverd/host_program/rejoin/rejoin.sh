@@ -242,6 +242,7 @@ verb_rejoin_finish() {
 	read_rejoin
 	[ -e "$DATA/standby.signal" ] || not_done not_finished "there is no standby.signal in $DATA"
 	[ "$(echo 'select pg_is_in_recovery()' | sql)" = t ] || not_done not_finished "the server is not in recovery"
+	[ -n "$PHASE" ] || [ ! -e "$DATA/failoverd.guard" ] || drop_slots_of_former_primary
 	give_up_archiving
 	remove_files "$DATA/failoverd.guard" || not_done not_finished "failoverd's marker file $DATA/failoverd.guard could not be removed"
 	restore_own_wal_command || not_done not_finished "the node's original restore_command could not be restored after the rejoin"
@@ -258,6 +259,14 @@ verb_rejoin_finish() {
 	rmdir "$WORK/saved" "$WORK" 2>/dev/null
 	sync_parents "$WORK/rewound" "$WORK" # If that file came back, the next rejoin would skip its rewind.
 	finish 0 finished ""
+}
+
+# A fenced primary may boot and stream by itself. No rejoin has then removed its slots, which would
+# retain WAL for ever. Keep those that a standby is meant to have.
+drop_slots_of_former_primary() {
+	query not_finished "select count(pg_drop_replication_slot(slot_name)) from pg_replication_slots s
+		where not active and not temporary and to_jsonb(s) ->> 'synced' is distinct from 'true'
+		  and slot_name <> '$RETAINING_SLOT' and not starts_with(slot_name, '$MARKER');"
 }
 
 list_if_kept() { case ${1##*/} in old-* | wal-*) KEPT=$KEPT${KEPT:+, }$1 ;; esac; }

@@ -761,13 +761,16 @@ async def test_rejoin_interrupted_during_the_directory_swap_is_completed(pair):
 
 @pytest.mark.parametrize("copied", [False, True])
 async def test_rejoin_of_an_already_streaming_node_finishes_without_a_restart(pair, copied):
-    """This happens if the daemon died before the rejoin ended, or an operator rejoined the node."""
+    """This happens if a fenced primary boots with its old settings, or an operator rejoined it."""
     postgres.stop(pair.old)
     await fence(pair.old)
     pair.promote()
     await pair.rejoin()
     marker = pair.old.data_dir / "failoverd.guard"
     marker.write_text("epoch=7\nincident=7\n")
+    kept_slots = ["failoverd_armed_1", "failoverd_consumers"]
+    for slot in ("backup", "pg2", *kept_slots):
+        postgres.sql(pair.old, f"select pg_create_physical_replication_slot('{slot}', true);")
     running_since = postgres.sql(pair.old, "select pg_postmaster_start_time();")
     context = context_with_credentials(pair.new, pair.old)
     rejoin = Rejoin(NodeName("pg1"), NodeName("pg2"), Epoch(7), begun=True, copied=copied)
@@ -775,6 +778,8 @@ async def test_rejoin_of_an_already_streaming_node_finishes_without_a_restart(pa
     assert isinstance(answer, Rejoined), answer
     assert not marker.exists()
     assert postgres.sql(pair.old, "select pg_postmaster_start_time();") == running_since
+    slots = postgres.sql(pair.old, "select slot_name from pg_replication_slots order by 1;")
+    assert slots.split() == kept_slots
 
 
 async def test_rejoin_refuses_a_writable_server(installation, work_dir, running):
