@@ -60,7 +60,7 @@ lint: .venv/ready ## check formatting, lint rules, import rules and shell script
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/lint-imports
-	@if command -v shellcheck >/dev/null; then shellcheck -s sh failoverd/host_program/*/*.sh tests/lab/other-pythons tests/lab/other-etcd \
+	@if command -v shellcheck >/dev/null; then shellcheck -s sh failoverd/host_program/*/*.sh tests/lab/other-* tests/lab/from-debian-13 \
 	    tests/lab/harness/programs/clean_up.sh packaging/removal-notice packaging/release && \
 	    shellcheck -s sh -e SC2154 failoverd/setup/*/*.sh; \
 	  elif [ -n "$$CI" ]; then echo "shellcheck is missing" >&2; exit 1; fi
@@ -202,10 +202,11 @@ next-installations: .venv/ready ## test random installation variants for four mi
 	$(BIN)/python -m tests.lab.harness.clusters.installations --seeds 100 --first $$(git log -1 --format=%ct) \
 	  --seconds 240 --at-hand
 
-versions: .venv/ready ## test each PostgreSQL major version (downloaded once), each Python version and a newer etcd (root)
+versions: .venv/ready ## test each PostgreSQL major version (downloaded once), each Python version and a newer etcd and PgBouncer (root)
 	$(BIN)/pytest -m lab tests/lab/environments/test_majors.py
 	tests/lab/other-pythons $(PYTHONS)
 	tests/lab/other-etcd
+	tests/lab/other-pgbouncer
 
 test-newest: .venv/ready ## run `make test` with the newest releases of all dependencies
 	mkdir -p .cache

@@ -157,6 +157,7 @@ def other_versions() -> Iterator[Unit]:
         command = f"tests/lab/other-pythons {version}"
         yield campaign(f"versions Python {version}", command, passed, 600, idle=True)
     yield campaign("versions etcd", "tests/lab/other-etcd", passed, 400)
+    yield campaign("versions PgBouncer", "tests/lab/other-pgbouncer", r"= \d+ passed in ", 60)
     yield campaign("test-newest", "make test-newest", passed, 300, idle=True)
 
 
