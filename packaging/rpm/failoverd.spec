@@ -62,6 +62,7 @@ systemd-sysusers failoverd.conf
 install -d -m 750 -o root -g failoverd /etc/failoverd
 # The unit also creates this directory, but `failoverd check` may run before the first start.
 install -d -m 700 -o failoverd -g failoverd /var/lib/failoverd
+[ "$1" = 1 ] || echo "To update the scripts on the database hosts, run: failoverd setup"
 
 %triggerpostun -- python3.11, python3.12, python3.13, python3.14
 %{select_python}

@@ -53,6 +53,7 @@ def wal_consumers(survey: Survey, node: NodeName, server: ServerReadiness) -> Ch
     kept_bytes = primary.written_lsn - standby.received_lsn + ((own and own.retained_bytes) or 0)
     # A consumer that keeps up still confirms only complete segments.
     margin_bytes = 2 * int(server.settings.get("wal_segment_size") or SEGMENT_BYTES)
+    host = survey.found.hosts.get(node)
     problems: list[Check] = []
     for slot in slots:
         behind_bytes = slot.retained_bytes or 0
@@ -62,13 +63,15 @@ def wal_consumers(survey: Survey, node: NodeName, server: ServerReadiness) -> Ch
             f"the consumer of the slot {slot.name} is {size(behind_bytes)} behind, and this standby"
             " does not retain all of that WAL: a failover could leave it with a gap"
         )
-        if slot.active:
-            problems.append(warns(CONSUMER_BEHIND, message, here("let the consumer catch up")))
-            continue
-        drop = psql(f"select pg_drop_replication_slot({sql_literal(slot.name)})")
-        note = "only if the consumer is gone for good; otherwise connect it to the primary"
-        fix = as_postgres(survey.primary or "", drop, note)
-        problems.append(warns(CONSUMER_AWAY, message, fix))
+        if own is None and host is not None and host.program_outdated:
+            fix = here("failoverd setup", "the host program may be too old to retain that WAL")
+        elif slot.active:
+            fix = here("let the consumer catch up")
+        else:
+            drop = psql(f"select pg_drop_replication_slot({sql_literal(slot.name)})")
+            note = "only if the consumer is gone for good; otherwise connect it to the primary"
+            fix = as_postgres(survey.primary or "", drop, note)
+        problems.append(warns(CONSUMER_BEHIND if slot.active else CONSUMER_AWAY, message, fix))
     return combined(problems) or passes(
         "no consumer of the primary's WAL is far behind this standby"
     )

@@ -32,7 +32,8 @@ from failoverd.core.state.results import EffectFailed
 
 MIN_STEP_BYTES = 32 * 2**20
 BACKOFF_AFTER_SUCCESS = Backoff(first_s=2.0, longest_s=60.0)
-BACKOFF_AFTER_FAILURE = Backoff(first_s=2.0, longest_s=3600.0)
+BACKOFF_AFTER_FAILURE = Backoff(first_s=2.0, longest_s=300.0)
+"""The limit is short, because nothing tells the daemon that `setup` has updated a host."""
 
 
 def update_wal_retention(machine: Machine, now: Now, policy: Policy) -> Machine:

@@ -234,10 +234,11 @@ def _choose(host: Found, data_dir: str | None, port: int | None, clusters: set[s
     if len(matching) > 1 and len(copies) == 1:
         matching = copies
     if not host.servers:
-        visibility = "" if host.machine.user == "root" else f" visible to {host.machine.user}"
+        if host.machine.user == "root":
+            raise SetupError(f"no PostgreSQL server runs on {host.target}. Start it and try again")
         raise SetupError(
-            f"no PostgreSQL server{visibility} runs on {host.target}. Start it, or log in as"
-            " root or as the owner of the data directory, then try again"
+            f"no PostgreSQL server visible to {host.machine.user} runs on {host.target}. Start it,"
+            " or log in as root or as the owner of the data directory, then try again"
         )
     listed = "\n".join(
         f"  port {candidate.port or '?'}: {candidate.data_dir}" for candidate in host.servers

@@ -7,7 +7,7 @@ import pytest
 from failoverd.core.diagnosis.consumer_slots import RETAINING_SLOT
 from failoverd.core.facts.cluster import Sender, Slot
 from failoverd.core.readiness.survey import Verdict
-from tests.support.readiness import GB, checks_of, healthy, of_server, sees
+from tests.support.readiness import GB, checks_of, healthy, of_host, of_server, sees
 from tests.support.scripted_failover import PG1, PG2
 
 
@@ -72,3 +72,10 @@ def test_invalidated_slot_of_a_consumer_degrades_the_verdict(name, status, fix):
     survey = sees(PG1, slots=(Slot(name, False, status, None),))(healthy())
     checks = [check for check in checks_of(survey, "wal_consumers") if check.node == PG1]
     assert [check.in_verdict and fix in check.fix for check in checks] == [True] * bool(fix)
+
+
+@pytest.mark.parametrize(("is_outdated", "fix"), [(True, "failoverd setup"), (False, "pg_drop_")])
+def test_standby_without_a_retaining_slot_needs_setup_only_after_an_upgrade(is_outdated, fix):
+    survey = sees(PG1, slots=(Slot("vault", False, "reserved", GB),))(healthy())
+    (check,) = checks_of(of_host(PG2, program_outdated=is_outdated)(survey), "wal_consumers")
+    assert fix in str(check.fix)
