@@ -621,8 +621,9 @@ def unreported_files(host: DatabaseHost, daemon_log: str) -> list[str]:
 
     A rejoin keeps diverged WAL and replaced data in its work directory, and logs their paths.
     """
-    # Log files are exempt: a server without another log keeps writing to one.
+    # A server without another log keeps writing to ours, and the spare files are meant to stay.
     find = ["find", f"{HOME}/15/", "-maxdepth", "2", "-name", "*failoverd*", "!", "-name", "*.log"]
+    find += ["!", "-name", "*.failoverd-spares"]
     unreported = []
     for path in host.run(find).stdout.split():
         entries = host.run(["find", path, "-mindepth", "1", "-maxdepth", "1"]).stdout.split()
