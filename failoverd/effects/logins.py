@@ -72,7 +72,9 @@ def role_logins(role: Replication, upstream: Node) -> tuple[TrialLogin, TrialLog
     if (secret := upstream.replication_password(role)) is not None:
         options["password"] = secret
     # A rejoin gives pg_rewind a password file of its own, so ~/.pgpass does not apply.
-    rewind = {**options, "passfile": "/nonexistent"}
+    # The trial may run against a standby, which rejects the serializable level.
+    isolation = r"-c default_transaction_isolation=read\ committed"
+    rewind = {**options, "passfile": "/nonexistent", "options": isolation}
     return (
         TrialLogin(LoginPurpose.STREAM_AS_ROLE, upstream.name, options),
         TrialLogin(LoginPurpose.REWIND, upstream.name, rewind),
