@@ -109,6 +109,8 @@ class Newcomer:
             file.unlink()
         called = "".join(f"Host {one.name}\n  HostName {one.address}\n" for one in self.lab.servers)
         self.monitor.run(["sh", "-ec", script, "config"], input=called)
+        for host in (self.monitor, *self.lab.servers):
+            getattr(host, "sync", lambda: None)()  # The lab's own files must survive a power cut.
 
     def types(
         self, text: str, on: Host | None = None, user: str = "root"
