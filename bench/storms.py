@@ -253,7 +253,10 @@ def take_storm(pending: MutableSequence[Storm], lock, cluster: Cluster | None) -
 
 
 def run_lab(pending: MutableSequence[Storm], pending_lock, build_lock) -> None:
-    """Play storms until none is pending. A storm in which the lab itself fails has no result."""
+    """Play storms until none is pending.
+
+    If the lab itself fails, even in its final checks, its last storm has no result.
+    """
     while storm := take_storm(pending, pending_lock, None):
         try:
             with (
@@ -264,13 +267,16 @@ def run_lab(pending: MutableSequence[Storm], pending_lock, build_lock) -> None:
                 # Building takes a whole core, which would distort the other labs' figures.
                 with build_lock if storm.cluster.is_benchmark else contextlib.nullcontext():
                     cluster = storm.cluster.build(lab)
-                while storm:
+                while True:
                     outcome = storm.play(cluster)
                     print(storm.describe(outcome), flush=True)
                     if not pending or not is_reusable(cluster, storm.cluster, outcome):
                         break
-                    storm = take_storm(pending, pending_lock, storm.cluster)
+                    if not (following := take_storm(pending, pending_lock, storm.cluster)):
+                        break
+                    storm = following
         except Exception:  # noqa: BLE001 - the other storms are still worth playing
+            (storm.directory / "result.json").unlink(missing_ok=True)
             print(f"The lab failed in {storm}:\n{traceback.format_exc()}", file=sys.stderr)
 
 

@@ -26,6 +26,7 @@ class Reporter:
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
         self._reports: list[pytest.TestReport] = []
+        self._unconfirmed: list[dict[str, object]] = []
 
     def _write(self, **fields: Any) -> None:
         with self._config.option.qualify_output.open("a") as output:
@@ -62,21 +63,42 @@ class Reporter:
             self._print_failure(report)
 
     @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_protocol(self, item: pytest.Item) -> Generator[None, object, object]:
-        """Write the outcome after the last teardown. An interrupted test has none."""
+    def pytest_runtest_protocol(
+        self, item: pytest.Function, nextitem: pytest.Item | None
+    ) -> Generator[None, object, object]:
+        """Write the outcome after the last teardown. An interrupted test has none.
+
+        A lab that several tests share makes its final checks only after the last of them.
+        """
         self._reports.clear()
         began = time.monotonic()
         result = yield
         reruns = [report for report in self._reports if str(report.outcome) == "rerun"]
         outcome, reason = outcome_of(self._reports)
-        self._write(
-            node_id=item.nodeid,
-            outcome=outcome,
-            duration_s=time.monotonic() - began,
-            was_retried=bool(reruns),
-            reason=reason or (message_of(reruns[0]) if reruns else ""),
-        )
+        fields: dict[str, object] = {
+            "node_id": item.nodeid,
+            "outcome": outcome,
+            "duration_s": time.monotonic() - began,
+            "was_retried": bool(reruns),
+            "reason": reason or (message_of(reruns[0]) if reruns else ""),
+        }
+        if outcome is Outcome.PASSED and shares_lab(item):
+            self._unconfirmed.append(fields)
+        else:
+            self._write(**fields)
+        if nextitem is None:
+            is_refuted = any(report.failed for report in self._reports if report.when == "teardown")
+            for fields in self._unconfirmed:
+                self._write(
+                    **fields | ({"outcome": outcome, "reason": reason} if is_refuted else {})
+                )
         return result
+
+
+def shares_lab(item: pytest.Function) -> bool:
+    fixtures = item._fixtureinfo.name2fixturedefs.values()  # pytest has no public way.
+    is_shared = any(definitions[-1].scope == "module" for definitions in fixtures)
+    return is_shared and item.get_closest_marker("lab") is not None
 
 
 def outcome_of(reports: Sequence[pytest.TestReport]) -> tuple[Outcome, str]:

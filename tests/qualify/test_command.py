@@ -49,6 +49,18 @@ def test_flaky():
 @campaign
 def test_exits(): os._exit(0)
 """
+SHARED_LAB = """
+import os, pytest
+pytestmark = [pytest.mark.campaign, pytest.mark.lab]
+
+@pytest.fixture(scope="module")
+def lab():
+    yield
+    assert os.environ["ENDING"] != "two primaries"
+
+def test_first(lab): pass
+def test_second(lab): os.environ["ENDING"] == "cut short" and os._exit(0)
+"""
 HANGS_ONCE = """
 [ -e ../pid ] && exec echo done
 trap 'echo done; exit 0' INT
@@ -131,6 +143,22 @@ def test_only_a_test_that_ran_and_passed_counts_as_passed(checkout, monkeypatch,
     assert "second attempt:\n  tests/test_toy.py::test_flaky\n" in output
     assert ": 2 passed, 3 failed, 2 skipped, 0 not run." in output
     assert "lost commits" in Path("../record", recorded("log")[1][1]).read_text()
+
+
+@pytest.mark.long
+def test_pass_in_a_shared_lab_counts_only_after_its_final_checks(checkout, monkeypatch):
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    Path("tests").mkdir()
+    Path("tests/test_toy.py").write_text(SHARED_LAB)
+    Path("pytest.ini").write_text("[pytest]\nmarkers =\n campaign\n lab\n")
+    Path(".gitignore").write_text("__pycache__\n")
+    commit()
+    units = list(catalog.omitted_tests({}))
+    for ending in ("cut short", "two primaries", "clean"):
+        monkeypatch.setenv("ENDING", ending)
+        commit()
+        qualify(units)
+    assert [outcome for _, outcome in recorded("outcome")] == 4 * ["failed"] + 2 * ["passed"]
 
 
 def test_file_with_tests_and_another_name_is_found(tmp_path):
