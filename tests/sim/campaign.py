@@ -16,8 +16,9 @@ from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ProcessPoolExecutor
 from dataclasses import dataclass, field
-from itertools import chain
-from time import perf_counter
+from itertools import chain, takewhile
+from math import inf
+from time import monotonic, perf_counter
 
 from tests.explore.explorer import explore
 from tests.explore.rules import invariants
@@ -79,10 +80,10 @@ def outcomes_of(name: str, plans: dict[str, Plan]) -> list[Outcome]:
     return [run_plan(plans[name])] if name in plans else runs_of(int(name))
 
 
-def run_batch(names: list[str]) -> Figures:
-    """Run the named scenarios or seeds and return their totals."""
+def run_batch(names: list[str], deadline: float = inf) -> Figures:
+    """Run the named scenarios or seeds until the deadline, and return their totals."""
     totals, plans = Figures(), {} if all(map(str.isdigit, names)) else dict(scenarios())
-    for name in names:
+    for name in takewhile(lambda _: monotonic() < deadline, names):
         totals.runs += 1
         for outcome in outcomes_of(name, plans):
             broken = {name: outcome.broken} if outcome.broken else {}
@@ -130,7 +131,7 @@ def groups(broken: dict[str, str], most: int = 8) -> Iterator[str]:
 
 def run(names: list[str], workers: int, worlds: list[str], seconds: float) -> Figures:
     """Run as many of the named simulations as fit into `seconds`."""
-    figures, began = Figures(), perf_counter()
+    figures, deadline = Figures(), monotonic() + seconds
     unfreeze_dataclasses()
     # Imported objects are permanent, so the garbage collector can skip them.
     gc.freeze()
@@ -139,12 +140,12 @@ def run(names: list[str], workers: int, worlds: list[str], seconds: float) -> Fi
         waiting = batches(names)
         under_way: deque[Future[Figures]] = deque()
         while True:
-            # Submit in order, so that the seeds run form a range, and keep every worker busy.
-            while len(under_way) < 2 * workers and perf_counter() - began < seconds:
+            # Submit in order, so that the earliest names run, and keep every worker busy.
+            while len(under_way) < 2 * workers and monotonic() < deadline:
                 part = next(waiting, None)
                 if part is None:
                     break
-                under_way.append(pool.submit(run_batch, part))
+                under_way.append(pool.submit(run_batch, part, deadline))
             if not under_way:
                 break
             figures.add(under_way.popleft().result())
