@@ -110,7 +110,10 @@ def test_debian_package_installs_fails_over_upgrades_and_purges(lab, built, tmp_
     assert "Failed" not in removal.stderr
     assert monitor.run(["test", "-e", "/var/lib/failoverd/journal.sqlite3"]).returncode == 0
     assert monitor.run(["test", "-e", "/usr/lib/failoverd"], check=False).returncode == 1
+    secrets = "/run/failoverd-second/control.sock.secrets"  # as an instance unit leaves them
+    monitor.run(["install", "-D", "/dev/null", secrets])
     monitor.dpkg("--purge", "failoverd")
+    assert monitor.run(["test", "-e", secrets], check=False).returncode == 1
     assert monitor.run(["ls", "-A", "/etc/failoverd"]).stdout == ""
     assert monitor.run(["test", "-e", "/var/lib/failoverd"], check=False).returncode == 1
 

@@ -89,6 +89,14 @@ def test_failed_request_is_retried_less_and_less_often():
     assert 3 < requests < 10
 
 
+@pytest.mark.long
+def test_updated_host_is_asked_within_minutes_however_often_it_has_failed():
+    daemon = watching()
+    for _ in range(10):
+        assert any(asked(daemon, BACKED_UP, streaming(), polls=1) for _ in range(310))
+        daemon.answered(RetainWal, FAILED)
+
+
 def test_slot_is_dropped_after_the_last_consumer_and_on_the_primary():
     assert asked(retained(), healthy(), retaining(110)) == {PG2: ()}
     own = Slot(RETAINING_SLOT, False, "reserved", MB)
