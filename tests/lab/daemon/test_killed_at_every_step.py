@@ -65,7 +65,11 @@ MAY_LEAVE_A_FILE = (
     (SWITCHOVER, Point(Way.OLD_SQL, WRITE_CHECK, Fate.ALONE)),
 )
 """The points at which a file of failoverd's is most likely to be left in a data directory."""
-KILLED = (Fate.BEFORE, Fate.ALONE, Fate.AFTER)
+KILLED = (Fate.ALONE,) if HAS_KEEPER else (Fate.BEFORE, Fate.ALONE, Fate.AFTER)
+"""One fate is enough with the keeper, since that run also kills after each journal write.
+
+A lost call leaves the state of a kill during the previous call or after the previous write.
+"""
 DURING_SALVAGE = tuple(
     (SALVAGE, Point(way, "stream", fate)) for way in (Way.OLD_SSH, Way.NEW_SSH) for fate in Fate
 )
