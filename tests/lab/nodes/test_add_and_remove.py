@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from failoverd.core.facts.reserved_names import MARKER_SLOT
 from tests.lab.harness.checks.terminal_output import assert_plans
 from tests.lab.harness.hosts.powered import DebianServer, PgdgServer, PoweredMonitor
 from tests.lab.harness.hosts.server import DATA_DIR, HOME
@@ -211,7 +212,8 @@ def test_node_is_no_candidate_while_it_is_copied_and_can_be_removed_meanwhile(la
     assert adding.wait(60) == 1
     assert "Traceback" not in adding.communicate()[0]
     pg2.wait_for_sql(senders, "0")
-    assert (slots(pg1), slots(pg2), our_files(pg3)) == (["pg2"], [], [])
+    retaining = [slot for slot in slots(pg2) if not slot.startswith(MARKER_SLOT)]
+    assert (slots(pg1), retaining, our_files(pg3)) == (["pg2"], [], [])
     operator.checked(operator.answers(ADD, YES))
     operator.sees(lambda: operator.is_protected("pg2", "pg3"), "the switch relies on both")
 
