@@ -105,7 +105,7 @@ ci: .venv/ready ## run everything that CI runs (root)
 	$(MAKE) lint
 	$(BIN)/python -m compileall -q failoverd # lab hosts cannot cache bytecode
 	$(BIN)/pytest $(AT_ONCE_IN_CI) $(AGAIN) -m '$(WITHOUT_ROOT)' tests
-	$(MAKE) sim SECONDS_AT_MOST=300 # `make qualify` runs all of it
+	$(MAKE) sim SECONDS_AT_MOST=200 # `make qualify` runs all of it
 	$(MAKE) lab AT_ONCE_IN_LAB="$(AT_ONCE_IN_LAB) $(AGAIN)"
 	$(MAKE) bench-once
 

@@ -14,7 +14,7 @@ from tests.lab.harness.faults.host_names import name_servers, publish_names
 from tests.lab.harness.hosts.package import INSTALLED_FROM, PackagedCluster, PackagedDebian13Cluster
 from tests.lab.harness.operators.safeguards import postmaster_pid
 
-pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
 
 DIRECT, YES, NO = "1", "y", "n"
 MOST_LOST_S = 10
@@ -98,7 +98,6 @@ def test_first_cluster_recovers_from_a_plain_kill_and_then_from_a_deleted_machin
     assert [commit for commit in lost if commit.at < deleted_at - MOST_LOST_S] == []
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize(
     "kind", [PackagedCluster, PackagedDebian13Cluster], ids=["debian-12", "debian-13"]
 )
@@ -124,7 +123,6 @@ def test_first_cluster_survives_a_power_cut_under_pgbench(lab, kind):
     assert_report_agrees_with_the_clients(cluster, cut_at)
 
 
-@pytest.mark.campaign
 def test_without_the_package_a_replaced_primary_stays_fenced_and_a_primary_restarts(lab):
     cluster = first_cluster(lab)
     pg1, pg2 = cluster.servers

@@ -180,6 +180,7 @@ def test_one_setup_on_a_new_host_replaces_a_lost_monitor(lab):
     assert_not_logged(cluster.servers, old_password, password, health)
 
 
+@pytest.mark.campaign
 def test_setup_and_undo_keep_secrets_out_of_the_server_logs(lab):
     operator = Newcomer(lab)
     pg1, pg2 = lab.servers
