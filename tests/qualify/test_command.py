@@ -50,16 +50,17 @@ def test_flaky():
 def test_exits(): os._exit(0)
 """
 SHARED_LAB = """
-import os, pytest
+import os, pathlib, pytest
 pytestmark = [pytest.mark.campaign, pytest.mark.lab]
+ending = pathlib.Path("../ending")
 
 @pytest.fixture(scope="module")
 def lab():
     yield
-    assert os.environ["ENDING"] != "two primaries"
+    assert ending.read_text() != "two primaries"
 
 def test_first(lab): pass
-def test_second(lab): os.environ["ENDING"] == "cut short" and os._exit(0)
+def test_second(lab): ending.read_text() == "cut short" and os._exit(0)
 """
 HANGS_ONCE = """
 [ -e ../pid ] && exec echo done
@@ -155,7 +156,7 @@ def test_pass_in_a_shared_lab_counts_only_after_its_final_checks(checkout, monke
     commit()
     units = list(catalog.omitted_tests({}))
     for ending in ("cut short", "two primaries", "clean"):
-        monkeypatch.setenv("ENDING", ending)
+        Path("../ending").write_text(ending)
         commit()
         qualify(units)
     assert [outcome for _, outcome in recorded("outcome")] == 4 * ["failed"] + 2 * ["passed"]
