@@ -267,13 +267,14 @@ def test_pool_follows_a_switchover_maintenance_and_reloads(lab, kind):
         monitor.failoverd("reload")
 
     with keeps_serving(reads, pg3):
-        fall_behind(pg1, pg2)
+        pg1.sigstop_replay()  # A paused standby would stay out whatever `max_lag` allows.
+        pg2.sql("create table unreplayed ()")
         reads.wait_for("pg3")
         reload(lab.servers, "1h")
         reads.wait_for("pg1", "pg3")
         reload(lab.servers, "2s")
         reads.wait_for("pg3")
-    pg1.sql("select pg_wal_replay_resume()")
+    pg1.sigcont_all()
     reads.wait_for("pg1", "pg3")
     reload([pg1, pg2], "2s")
     reads.wait_for("pg1")
