@@ -119,10 +119,13 @@ class InstalledCluster(BootedCluster):
             # The dead-man switch must name every standby. Otherwise the daemon is about to arm a
             # new one, and cannot use the switch as a fence in the meantime.
             standbys = [server.name for server in self.standbys if server in self.surviving]
+            # A server streams a few seconds before its unit has started and its rejoin ends.
+            rejoining = {n for n, node in status["nodes"].items() if node["job"] == "rejoining"}
             return (
                 status["state"] == "watching"
                 and status["primary"] == self.primary.name
                 and (switch is None or (switch["armed"] and switch["standbys"] == standbys))
+                and rejoining.isdisjoint(standbys)
                 and self._is_recovered()
                 and (not self.is_synchronous or self.primary.sql(HAS_SYNCHRONOUS_STANDBY) == "t")
                 and (not self.has_keeper or self.primary.sql(HAS_SYNCHRONOUS_KEEPER) == "t")
