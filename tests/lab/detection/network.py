@@ -17,7 +17,9 @@ from tests.lab.harness.hosts.server import PORT, SOCKET_DIR
 SSH = 22
 FENCING = '"state": "fencing"'
 MOVED_TO = 5433
-ANY_BUT_HEALTHY = frozenset({"partitioned", "unclear", "half_hung", "hung", "blind", "busy"})
+ANY_BUT_HEALTHY = frozenset(
+    {"partitioned", "unclear", "half_hung", "hung", "blind", "busy", "unwritable"}
+)
 
 
 def heal(cluster: QuickCluster) -> None:

@@ -38,7 +38,8 @@ class Result:
 def try_condition(cluster: QuickCluster, condition: Condition) -> None:
     """Cause the condition, verify its diagnosis and outcome, and save the result."""
     begun_before = cluster.failovers_begun()
-    logged = len(cluster.daemon.log_text)
+    # A diagnosis that follows another is no state change, so the log omits a recent repeat of it.
+    logged = 0 if condition.also else len(cluster.daemon.log_text)
     condition.begin(cluster)
     began = time.monotonic()
     seen = _wait_for_diagnosis(cluster, condition)
