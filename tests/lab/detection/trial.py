@@ -115,7 +115,7 @@ def _hold(cluster: QuickCluster, condition: Condition, seen: set[str], begun_bef
         time.sleep(0.1)
     assert matches, f"{condition.diagnosis} was not seen again: {held}"
     unexpected = held - {condition.diagnosis, "healthy"} - condition.also
-    assert not unexpected, f"also diagnosed: {unexpected}"
+    assert not unexpected, f"also diagnosed: {unexpected}\n{cluster.monitor.evidence()}"
     assert cluster.failovers_begun() == begun_before
     if not condition.roles_change:
         assert (cluster.pg2.data / "standby.signal").exists()
