@@ -35,6 +35,7 @@ NOTIFIED = "/var/lib/failoverd/notified"
 
 def use_own_role(cluster):
     """Let the standby rejoin, so that it streams as the role that setup created."""
+    cluster.wait_until_protected()
     for node in ("pg2", "pg1"):
         cluster.monitor.failoverd("switchover", "--yes", "--to", node, timeout_s=120)
         cluster.wait_until_protected()
