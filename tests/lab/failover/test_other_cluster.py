@@ -34,7 +34,7 @@ def test_command_in_status_replaces_the_primary_and_spares_the_other_cluster(lab
     lab.monitor.failoverd("resume")
 
     def offered():
-        return re.search(r": failoverd (confirm-fenced .*)", lab.monitor.failoverd("status").stdout)
+        return re.search(r" failoverd (confirm-fenced .*)", lab.monitor.failoverd("status").stdout)
 
     cluster.wait_until(offered, 30, "status has a command")
     command = offered()[1]

@@ -19,7 +19,7 @@ from tests.lab.harness.machine import PATH
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
 AS_OWNER = "sudo -u postgres "
-STEP = re.compile(r"^\d\. .*: ((?:failoverd|psql|sudo) .*?)(?:   # (.*))?$", re.MULTILINE)
+STEP = re.compile(r"^\d\. .*:\s+((?:failoverd|psql|sudo) .*?)(?:   # (.*))?$", re.MULTILINE)
 HOLDS = "while [ ! -e /opt/go ]; do sleep 0.1; done"
 NO_RESTART = {"restart": False}
 """Keeps a crashed primary down, so that the cluster stays blocked until an operator acts."""

@@ -94,7 +94,7 @@ def test_printed_command_ends_the_recovery_of_the_whole_cluster(lab):
         server.systemctl("start", server.service)
     cluster.monitor.systemctl("start", "failoverd")
 
-    step = r"every node is in recovery.*\n1\. .*: sudo -u postgres (.* # on (\w+))"
+    step = r"every node is in recovery.*\n1\. .*:\s+sudo -u postgres (.* # on (\w+))"
     match = wait_for_status(cluster.monitor, step)
     assert all(server.in_recovery for server in cluster.servers)
     cluster.server(match[2]).run(["sh", "-ec", match[1]], user="postgres")
@@ -124,7 +124,7 @@ def test_standby_that_accepts_no_connections_is_diagnosed_in_another_language(la
     pg2.run(["env", "LC_ALL=C.UTF-8", *start], user="postgres")  # Otherwise the log is ASCII.
     monitor.failoverd("maintenance", "off", "pg2")
 
-    match = wait_for_status(monitor, r"pg2 needs the WAL file .*ВАЖНО.*\n.*: failoverd (.*)")
+    match = wait_for_status(monitor, r"pg2 needs the WAL file .*ВАЖНО.*\n.*:\s+failoverd (.*)")
     assert "The standby pg2 is starting up." in match.string
     assert "failoverd rebuild pg2" in monitor.failoverd("check", check=False, timeout_s=90).stdout
     monitor.failoverd(*match[1].split(), "--yes", timeout_s=120)
@@ -133,7 +133,7 @@ def test_standby_that_accepts_no_connections_is_diagnosed_in_another_language(la
     pg2.pg_ctl_stop()
     pg2.configure({"hot_standby": "off"})
     pg2.start()
-    match = wait_for_status(monitor, r"hot_standby is off.*\n.*: failoverd (.*)")
+    match = wait_for_status(monitor, r"hot_standby is off.*\n.*:\s+failoverd (.*)")
     pg2.configure({"hot_standby": "on"})
     monitor.failoverd(*match[1].split(), "--yes", timeout_s=120)
     wait_until_all_stream(cluster)
