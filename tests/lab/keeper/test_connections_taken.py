@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shlex
 
 import pytest
@@ -58,7 +59,8 @@ def lock_keeper_out(cluster, primary):
 
 def way_out(cluster, primary):
     def command():
-        status = cluster.status()
+        # Unlike the API, the command also answers while the daemon is stopped.
+        status = json.loads(cluster.monitor.failoverd("status", "--json", check=False).stdout)
         return "Commits hang" in status["headline"][0] and status["next_steps"][-1]["command"]
 
     cluster.wait_until(lambda: number(primary, WAITING), 30, "commits wait")
