@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import shlex
 
 import pytest
@@ -59,8 +58,9 @@ def lock_keeper_out(cluster, primary):
 
 def way_out(cluster, primary):
     def command():
-        # Unlike the API, the command also answers while the daemon is stopped.
-        status = json.loads(cluster.monitor.failoverd("status", "--json", check=False).stdout)
+        if not (status := cluster.status()):
+            text = cluster.monitor.failoverd("status", check=False).stdout
+            return "Commits hang" in text and text.partition("can lose: ")[2]
         return "Commits hang" in status["headline"][0] and status["next_steps"][-1]["command"]
 
     cluster.wait_until(lambda: number(primary, WAITING), 30, "commits wait")
