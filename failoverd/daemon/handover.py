@@ -30,6 +30,7 @@ from failoverd.effects.compare_data import MOST_ATTEMPTS, NotCompared, missing_o
 from failoverd.effects.context import EffectContext
 from failoverd.observability import log
 from failoverd.text import as_sentence, listed, on_one_line
+from failoverd.transport.postgres import HAS_STATISTICS
 
 POLL_S, RETRY_S = 1.0, 10.0
 ARCHIVE_DELAYS_S = (0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 30.0, 60.0, 150.0, 0.0)
@@ -39,15 +40,17 @@ RESUME_S = 90.0
 """How long a WAL consumer may take to resume. A cron job restarts one within a minute."""
 
 # A promotion queues the new timeline's history file and the old timeline's last segment.
-ARCHIVING = """
+ARCHIVING = f"""
 select current_setting('archive_mode') <> 'off' as is_on,
        exists (select from pg_ls_archive_statusdir()
                 where name like '%.history.ready' or name like '%.ready'
                   and name < left(pg_walfile_name(pg_current_wal_lsn()), 8) collate "C") as waits,
        exists (select from pg_ls_archive_statusdir() where name ~ 'history.ready') as is_silent,
+       case when {HAS_STATISTICS} then
        (select last_failed_wal from pg_stat_archiver
-         where last_failed_time > greatest(last_archived_time, pg_postmaster_start_time())) as fails
-"""
+         where last_failed_time > greatest(last_archived_time, pg_postmaster_start_time()))
+       end as fails
+"""  # noqa: S608 - only a constant is inserted
 
 # PostgreSQL takes a restore_command that fails for proof that a timeline number is unused.
 TIMELINE_CAVEAT = (

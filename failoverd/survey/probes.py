@@ -32,7 +32,7 @@ from failoverd.survey.neighbors import parse_neighbors
 from failoverd.survey.own_service import runs_in_disabled_unit
 from failoverd.transport.host import Host, HostAnswer
 from failoverd.transport.inventory import parse_inventory
-from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
+from failoverd.transport.postgres import HAS_STATISTICS, Monotonic, SqlAddress, SqlSession, connect
 
 CENTISECONDS = 100.0
 
@@ -218,7 +218,7 @@ competing daemon.
 
 ON_PARAMETER_SINCE = 150000
 
-READINESS = r"""
+READINESS = rf"""
 select current_setting('server_version_num')::int as version,
        current_user::text as role,
        (extract(epoch from pg_postmaster_start_time()) * 1000000)::int8 as started_us,
@@ -261,9 +261,10 @@ select current_setting('server_version_num')::int as version,
        (select json_object_agg(rolname, extract(epoch from rolvaliduntil))::text from pg_roles
          where (rolname = current_user or rolreplication) and isfinite(rolvaliduntil))
          as password_ends,
+       case when {HAS_STATISTICS} then
        (select last_failed_wal from pg_stat_archiver
-         where last_failed_time > coalesce(last_archived_time, '-infinity')) as archiving_fails
-"""
+         where last_failed_time > coalesce(last_archived_time, '-infinity')) end as archiving_fails
+"""  # noqa: S608 - only a constant is inserted
 
 MAY_SET_SYNCHRONOUS = """
 select has_parameter_privilege('synchronous_standby_names', 'alter system')

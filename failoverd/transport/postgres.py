@@ -32,6 +32,14 @@ from failoverd.core.facts.values import Instant, WallTime
 from failoverd.transport.addresses import require_address
 from failoverd.transport.error_outcomes import Failure, sql_outcome
 
+HAS_STATISTICS = (
+    "not exists (select from pg_settings where name = 'track_counts' and source = 'override')"
+)
+"""A condition that is false if PostgreSQL 13 or 14 could not start its statistics collector.
+
+Every read of cumulative statistics, such as `pg_stat_archiver`, then waits for 10 s.
+"""
+
 SETTINGS = {
     "search_path": "pg_catalog, pg_temp",
     "client_min_messages": "error",
