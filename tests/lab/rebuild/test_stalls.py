@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 
 import pytest
 
@@ -28,10 +29,15 @@ from tests.lab.harness.operators.rebuild import (
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(700)]
 
-SEGMENTS = 8
-# This restore_command makes replay slow without gigabytes of WAL. It takes 6 s for each segment, on
-# each timeline that the server tries.
-SLOWLY = f"case %f in *.history) ;; *) echo %f >>{HOME}/replayed; sleep 6;; esac; false"
+MEGABYTE_OF_WAL = "select pg_logical_emit_message(true, 'x', repeat('x', 1 << 20));"
+"""Its replay reads 128 pages."""
+
+
+def slow_start(server):
+    """Return a start command that delays each read, so replay is slow without gigabytes of WAL."""
+    slowly = ["strace", "-D", "-f", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=pread64"]
+    slowly += ["-e", "inject=pread64:delay_enter=1500"]
+    return [*slowly, f"{server.bin_dir}/pg_ctl", "-D", DATA_DIR, "-W", "-l", START_LOG, "start"]
 
 
 def job_detail(cluster, node):
@@ -46,21 +52,22 @@ def suspend(host, title):
     return bool(processes)
 
 
-def test_old_primary_that_replays_for_minutes_comes_back_without_a_copy(lab):
+def test_old_primary_that_replays_for_long_comes_back_without_a_copy(lab):
     servers = pg1, pg2 = lab.pair(synchronous=False)
     for host in servers:
         shell(host, f"mkdir {HOME}/more")
         host.configure({"checkpoint_timeout": "1h"})
         host.reload()
     pg1.sql(f"create tablespace more location '{HOME}/more'")
-    cluster = planned(lab, servers=servers, rate=20, limits={"stall": "40s"})
+    sections = {"limits": {"stall": "10s"}, "postgres": {"start_command": slow_start(pg1)}}
+    cluster = planned(lab, servers=servers, rate=20, **sections)
     pg1.sql("create table orders (n int); checkpoint")
-    pg1.sql("insert into orders values (1); select pg_switch_wal();" * SEGMENTS, timeout_s=90)
-    pg2.wait_for_sql("select count(*) from orders", str(SEGMENTS), 90)
-    pg1.configure({"restore_command": SLOWLY})
+    pg1.sql(MEGABYTE_OF_WAL * 160 + "insert into orders values (1)", timeout_s=120)
+    pg2.wait_for_sql("select count(*) from orders", "1", 90)
     pg1.kill9_postmaster()
     cluster.wait_until_failed_over(60)
     cluster.ledger.stop()
+    failed_over_at = time.monotonic()
 
     def has_given_up():
         work = pg1.data.with_name("main.failoverd")
@@ -70,8 +77,8 @@ def test_old_primary_that_replays_for_minutes_comes_back_without_a_copy(lab):
     cluster.wait_until(
         lambda: has_given_up() or all_stream(cluster), 420, "pg1 is back, or given up"
     )
-    assert len(set((pg1.home / "replayed").read_text().split())) > SEGMENTS
     assert not has_given_up(), job_detail(cluster, "pg1")
+    assert time.monotonic() - failed_over_at > 30, "the replay was not slow"
 
 
 def test_copy_fails_only_when_it_stalls_or_exceeds_the_configured_limit(lab):
@@ -149,16 +156,12 @@ def test_stalled_rewind_fails_and_the_next_attempt_makes_a_copy(lab):
 
 def test_slow_crash_recovery_of_a_restarted_primary_is_not_interrupted(lab):
     servers = pg1, _ = lab.pair(synchronous=False)
-    slowly = ["strace", "-D", "-f", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=pread64"]
-    slowly += ["-e", "inject=pread64:delay_enter=1500"]
-    start = [*slowly, f"{pg1.bin_dir}/pg_ctl", "-D", DATA_DIR, "-W", "-l", START_LOG, "start"]
-    sections = {"limits": {"promote": "8s"}, "postgres": {"start_command": start}}
+    sections = {"limits": {"promote": "8s"}, "postgres": {"start_command": slow_start(pg1)}}
     cluster = planned(
         lab, servers=servers, rate=5, failover={"max_data_loss": "1TB"}, dead_man=False, **sections
     )
     pg1.sql("create table churn (n int); checkpoint")
-    # Each message is a megabyte of WAL, whose replay reads 128 pages.
-    pg1.sql("select pg_logical_emit_message(true, 'x', repeat('x', 1 << 20));" * 320, timeout_s=120)
+    pg1.sql(MEGABYTE_OF_WAL * 320, timeout_s=120)
     lab.drop(lab.monitor, pg1, 22)
     pg1.kill9_all()
     cluster.wait_until(
