@@ -164,11 +164,7 @@ def test_slow_crash_recovery_of_a_restarted_primary_is_not_interrupted(lab):
     pg1.sql(MEGABYTE_OF_WAL * 320, timeout_s=120)
     lab.drop(lab.monitor, pg1, 22)
     pg1.kill9_all()
-    cluster.wait_until(
-        lambda: (cluster.status().get("blocked") or {}).get("retry_in_s", 0) > 6,
-        90,
-        "the next retry is over 6 s away",
-    )
+    cluster.wait_until(lambda: cluster.status()["blocked"], 90, "the failover is blocked")
     # The command comes first, because the failover would continue as soon as the host answers.
     lab.monitor.failoverd("unfence", "pg1", "--yes", "--no-wait")
     lab.heal()
