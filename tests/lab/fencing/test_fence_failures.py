@@ -267,13 +267,10 @@ def test_unfence_abandons_failover_without_fence_proof(lab):
     cluster = QuickCluster.build(lab, rate=50, dead_man=False)
     lab.drop(lab.monitor, cluster.pg1, 22)
     cluster.pg1.kill9_all()
-    cluster.wait_until(
-        lambda: (cluster.status().get("blocked") or {}).get("retry_in_s", 0) > 6,
-        90,
-        "the next retry is over 6 s away",
-    )
+    cluster.wait_until(lambda: cluster.status()["blocked"], 90, "the failover is blocked")
+    # The command comes first, because the failover would continue as soon as the host answers.
+    lab.monitor.failoverd("unfence", "pg1", "--yes", "--no-wait")
     lab.heal()
-    lab.monitor.failoverd("unfence", "pg1", "--yes")
     cluster.wait_until(
         lambda: (s := cluster.status())["state"] == "watching" and s["diagnosis"] == "healthy",
         60,
