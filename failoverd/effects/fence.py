@@ -121,7 +121,7 @@ async def fence(effect: Fence, context: EffectContext) -> Fenced | StillAlive:
         else:
             runs.tried.append(RungTried(rung.name, "fenced"))
             return Fenced(replace(proof, evidence=runs.evidence(proof.evidence.sentence)))
-    sentence = f"could not verify that {node.name} is stopped ({'; '.join(failures)})"
+    sentence = f"failoverd could not verify that {node.name} is stopped ({'; '.join(failures)})"
     raise attempt.not_done(sentence, reason, advice(node))
 
 
