@@ -28,7 +28,12 @@ PREPARATIONS = {
     "page_in_a_browser.py": "tests/lab/install-browser",
     "test_ansible.py": "make .cache/ansible/ready",
 }
-NEED_IDLE_MACHINE = ("test_idle_footprint.py", "test_idle_probe.py", "test_year.py")
+NEED_IDLE_MACHINE = (
+    "test_idle_footprint.py",
+    "test_idle_probe.py",
+    "test_steady_load.py",
+    "test_year.py",
+)
 TEST_ESTIMATES_S = {
     "test_year.py": 1200,
     "at_every_step": 600,
