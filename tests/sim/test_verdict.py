@@ -14,6 +14,7 @@ from tests.sim.simulation import Simulation
 
 PLANS = [plan for _, plan in scenarios()]
 LONG_OUTAGE = dict(scenarios())["any 1, one of them lost"]
+FAILING_JOURNAL = dict(scenarios())["the journal fails in the middle of it, at 5.19"]
 
 
 class Reporting(Simulation):
@@ -57,7 +58,7 @@ class Reporting(Simulation):
 @pytest.mark.parametrize(
     "plans",
     [
-        pytest.param([*PLANS[:: len(PLANS) // 20], LONG_OUTAGE], id="a sample"),
+        pytest.param([*PLANS[:: len(PLANS) // 20], LONG_OUTAGE, FAILING_JOURNAL], id="a sample"),
         pytest.param(PLANS, id="all", marks=[pytest.mark.campaign, pytest.mark.timeout(3000)]),
     ],
 )

@@ -165,7 +165,7 @@ def started_again(plan: StepPlan, risk: str = "") -> StepPlan:
     if facts is not None and down_cause(machine, primary, facts) is None:
         obstacle = "failoverd does not undo a deliberate stop"
     elif _is_unproven(plan):
-        obstacle = f"failoverd has not seen the last run of {primary} on its host"
+        obstacle = f"failoverd has not seen {primary}'s last run on its host"
     else:
         obstacle = why_not_restart(machine, primary, plan.policy) or f"{primary} is not restarted"
     command = events.OperatorUnfences("", primary)

@@ -88,8 +88,9 @@ def _state_problems(
         yield _with_obstacle(Problem(Kind.PRIMARY, Level.CRITICAL, f"{fault}."), fault, obstacle)
     elif not machine.looked_at or machine.diagnosis is None:
         is_new = isinstance(state, states.Watching) and machine.memory.primary is not None
-        opening = f"{machine.memory.primary} is the primary. " if is_new else ""
-        yield Problem(Kind.STARTING, Level.PENDING, f"{opening}Probing every node.")
+        known = f"{machine.memory.primary} is the primary" if is_new else ""
+        sentence = f"{known}. Probing every node." if known else "Probing every node."
+        yield _with_obstacle(Problem(Kind.STARTING, Level.PENDING, sentence), known, obstacle)
     elif doubt := ongoing.doubt_text(machine):
         yield Problem(Kind.PRIMARY, Level.CRITICAL, doubt)
     elif machine.diagnosis not in (Diagnosis.HEALTHY, Diagnosis.SYNC_BLOCKED):
