@@ -23,12 +23,16 @@ class Reporting(Simulation):
     def __init__(self, plan):
         super().__init__(plan)
         self.observers, self.lines, self.down_since, self.outages = {}, set(), {}, 0
+        self.lives = {}
 
     def _checked(self, d, due):
         super()._checked(d, due)
         if not isinstance(due, StepDone):
             return
-        ongoing, notices = self.observers.setdefault(d.name, (Ongoing(), StepNotices("main")))
+        if self.lives.get(d.name) is not d.life:  # A new process may have another clock.
+            self.lives[d.name], self.observers[d.name] = d.life, (Ongoing(), StepNotices("main"))
+            self.down_since.pop(d.name, None)
+        ongoing, notices = self.observers[d.name]
         ongoing.stepped(due.event, due.after, d.now())
         for notice in notices.of(due, ongoing, d.now(), d.policy):
             assert "Needs you" not in notice["sentence"]
