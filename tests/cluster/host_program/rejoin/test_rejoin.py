@@ -418,14 +418,32 @@ async def checkpoint_across_segments(server):
     return first
 
 
+@pytest.fixture(params=["inside", "on_another_file_system"])
+def place_wal(request, work_dir):
+    """Provide a function that puts a stopped server's pg_wal where the parameter says."""
+    if request.param == "inside":
+        yield lambda _server: None
+        return
+    with servers.short_directory() as volume:
+        if volume.stat().st_dev == work_dir.stat().st_dev:
+            pytest.skip("there is no second file system")
+
+        def move(server):
+            subprocess.run(["mv", server.data_dir / "pg_wal", volume], check=True)
+            (server.data_dir / "pg_wal").symlink_to(volume / "pg_wal")
+
+        yield move
+
+
 async def test_rewound_primary_replays_its_own_wal_that_the_source_has_removed(
-    each_installation, work_dir, running
+    each_installation, work_dir, place_wal, running
 ):
     pair = Pair(each_installation, work_dir, running, wal_keep_size="0")
     first = await checkpoint_across_segments(pair.old)
     pair.wait_until_received()
     pair.diverge()
     postgres.kill(pair.old)
+    place_wal(pair.old)
     await fence(pair.old)
     pair.promote()
     postgres.sql(pair.new, "alter system set wal_keep_size = 0;")

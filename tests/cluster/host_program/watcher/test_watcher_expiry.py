@@ -111,33 +111,34 @@ async def test_watcher_that_cannot_fork_still_stops_the_server(gated, standby):
     gated.wait_until_down()
 
 
-async def test_shutdown_that_the_watcher_ends_by_a_kill_is_not_undone(gated, standby):
-    """The process that refuses a connection looks like a session to the watcher."""
+@contextlib.asynccontextmanager
+async def shutdown_that_waits_for(standby, gated):
+    """Begin a fast shutdown of the armed primary, and keep the standby suspended meanwhile."""
     gated.restart_through_gate()
     await gated.arm(standby)
     postgres.signal_all(standby, signal.SIGSTOP)
     os.kill(postgres.postmaster_pid(gated.server), signal.SIGINT)
     try:
+        yield
+    finally:
+        postgres.signal_all(standby, signal.SIGCONT)
+
+
+async def test_shutdown_that_the_watcher_ends_by_a_kill_is_not_undone(gated, standby):
+    """The process that refuses a connection looks like a session to the watcher."""
+    async with shutdown_that_waits_for(standby, gated):
         with socket.create_connection(("127.0.0.1", gated.server.port)):
             gated.wait_for_phase("expired")
             gated.wait_until_down()
-    finally:
-        postgres.signal_all(standby, signal.SIGCONT)
     gated.wait_for_beat(uptime_cs() + 400)
     assert not postgres.processes(gated.server)
 
 
 async def test_clean_shutdown_outlasts_the_lease_and_is_not_undone(gated, standby):
-    gated.restart_through_gate()
-    await gated.arm(standby)
-    postgres.signal_all(standby, signal.SIGSTOP)
-    os.kill(postgres.postmaster_pid(gated.server), signal.SIGINT)
-    try:
+    async with shutdown_that_waits_for(standby, gated):
         gated.wait_for_phase("expired")
         gated.wait_for_beat(uptime_cs() + 50)
         assert postgres.processes(gated.server), "the shutdown was cut short"
-    finally:
-        postgres.signal_all(standby, signal.SIGCONT)
     gated.wait_until_down()
     gated.wait_for_beat(uptime_cs() + 150)
     assert (await gated.host.facts()).control_state == "shut down"
