@@ -87,8 +87,11 @@ def primary_was_never_healthy(lab):
     gate.arm("request", servers[0].address, "'failoverd'")
     lab.monitor.write_config(lab.servers, failover=NO_RESTART)
     cluster = QuickCluster(lab, *servers, lab.monitor.start_daemon(), ledger)
+    # The gate holds only one write. A first request for the status can take until the next one.
     cluster.wait_until(
-        lambda: gate.holds and cluster.status()["primary"] == "pg1", 10, "a test write is under way"
+        lambda: gate.holds and "pg1 is the primary" in cluster.daemon.log_text(),
+        10,
+        "a test write is under way",
     )
     cluster.pg1.kill9_postmaster()
     gate.let_go("drop")

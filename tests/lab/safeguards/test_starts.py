@@ -75,6 +75,10 @@ def test_watcher_undoes_no_deliberate_stop_and_ends_a_crash_loop(lab):
     for _ in range(3):
         cluster.kill_postmasters(primary)
         cluster.wait_for_writes(20)
+        # A crash during the start job would cost an extra attempt, which only joins that job.
+        cluster.wait_until(
+            lambda: primary.show("ActiveState") == "active", 20, "the unit is active"
+        )
         time.sleep(2)
     cluster.kill_postmasters(primary)
     assert_stays_down_until_started()
