@@ -59,7 +59,7 @@ def _candidate_to_give_up(
         or state.attempt + 1 < MAX_PROMOTION_ATTEMPTS
     ):
         return None
-    if _was_promoted(machine, state.candidate):
+    if has_new_timeline(machine, state.candidate):
         return None
     if _is_down(machine, state.candidate):
         return state.candidate
@@ -70,11 +70,22 @@ def _candidate_to_give_up(
     return None if election.candidate is None else state.candidate
 
 
+def has_new_timeline(machine: Machine, node: NodeName) -> bool:
+    """Return whether the disk of a node that was asked to promote shows a new timeline.
+
+    The history file appears before the promotion ends, for example before `recovery_end_command`
+    runs. The control file follows only at the next checkpoint.
+    """
+    facts, timeline = machine.view.report(node).host.facts, machine.memory.timeline
+    if facts is None:
+        return False
+    has_history = bool(facts.wal_history) and (facts.wal_timeline or 0) > timeline
+    return has_history or facts.control_timeline > timeline
+
+
 def _was_promoted(machine: Machine, node: NodeName) -> bool:
-    """Return whether the node is down and its control file shows that it was promoted."""
-    facts = machine.view.report(node).host.facts
-    later = facts is not None and facts.control_timeline > machine.memory.timeline
-    return later and _is_down(machine, node)
+    """Return whether the node is down and its disk shows that it was promoted."""
+    return has_new_timeline(machine, node) and _is_down(machine, node)
 
 
 def _is_down(machine: Machine, node: NodeName) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import GateState, Guard, Look, Outcome
+from failoverd.core.facts.cluster import ControlState, GateState, Guard, Look, Outcome
 from failoverd.core.facts.values import NodeName
 from failoverd.core.failover.crash_restart_safety import (
     down_facts,
@@ -13,6 +13,7 @@ from failoverd.core.failover.crash_restart_safety import (
     was_promoted,
     why_not_restart,
 )
+from failoverd.core.failover.failed_promotion import has_new_timeline
 from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.step_plan import PATIENCE_S, RELOAD, StepPlan
@@ -20,7 +21,9 @@ from failoverd.core.reporting.survivor_steps import repair_login, repair_ssh, su
 from failoverd.core.reporting.takeover_steps import can_fence, confirm_off, site_takeover
 from failoverd.core.state import events
 from failoverd.core.state.jobs import RECORDED, Job, NodeJob
+from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, BlockReason, Confirming
+from failoverd.text import shell_word
 
 Settled = tuple[StepPlan, bool]
 """A plan, and whether it is complete because the other node ends up as the primary."""
@@ -199,6 +202,26 @@ def _promoted_node_started(plan: StepPlan, node: NodeName) -> StepPlan:
     return replace(plan, steps=(*earlier, replace(start, summary=summary, risk=risk)))
 
 
+def _was_stopped_too_late(machine: Machine, node: NodeName) -> bool:
+    """Return whether failoverd has stopped and guarded a node whose promotion had taken effect."""
+    facts = down_facts(machine, node)
+    if facts is None or facts.guard is not Guard.OURS:
+        return False
+    return facts.control_state is ControlState.IN_PRODUCTION or has_new_timeline(machine, node)
+
+
+def _guard_removed(plan: StepPlan, node: NodeName) -> StepPlan:
+    """Start a promoted node as the primary, because it may hold commits that no other node has."""
+    installation = plan.machine.memory.installations.get(node)
+    server = plan.machine.view.report(node).last_server
+    data_dir = installation.data_dir if installation else server and server.data_directory
+    command = f"rm {shell_word(f'{data_dir}/standby.signal')}" if data_dir else ""
+    obstacle = f"{node} was stopped after its promotion had taken effect"
+    summary = f"Remove standby.signal on {node}."
+    plan = plan.on_host(obstacle, Action.REPAIR_SERVER, summary, node, command)
+    return _promoted_node_started(plan, node)
+
+
 def _promotion_completed(plan: StepPlan, node: NodeName) -> StepPlan:
     """Return the steps for a node that was asked to promote, and whose host is up."""
     machine, state = plan.machine, plan.machine.state
@@ -222,6 +245,8 @@ def _promotion_completed(plan: StepPlan, node: NodeName) -> StepPlan:
         plan = repair_login(plan, node)
     elif not report.host.look.ok and not report.writable:
         plan = repair_ssh(plan, node)
+    elif _was_stopped_too_late(machine, node):
+        plan = _guard_removed(plan, node)
     elif not report.heard and has_primary_role(machine, node):
         restart = machine.restarts.get(node)
         if why_not_restart(machine, node, plan.policy) and not (restart and restart.is_under_way):

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import signal
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -10,7 +12,7 @@ from failoverd.core.state.states import BlockReason
 from tests.lab.harness import python_tree
 from tests.lab.harness.clusters.quick import QuickCluster
 from tests.lab.harness.clusters.with_rejoin import planned, wait_until_all_stream
-from tests.lab.harness.faults.call_gates import SqlGate
+from tests.lab.harness.faults.call_gates import SqlGate, ssh_gate
 from tests.lab.harness.faults.standby_lag import fill, hold_back
 from tests.lab.harness.hosts.host import UNPRIVILEGED
 from tests.lab.harness.hosts.monitor import CONFIG
@@ -19,7 +21,9 @@ from tests.lab.harness.machine import PATH
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
 AS_OWNER = "sudo -u postgres "
-STEP = re.compile(r"^\d\. .*:\s+((?:failoverd|psql|sudo) .*?)(?:   # (.*))?$", re.MULTILINE)
+STEP = re.compile(r"^\d\. .*:\s+((?:failoverd|psql|sudo|rm) .*?)(?:   # (.*))?$", re.MULTILINE)
+START = re.compile(r"^1\. Start PostgreSQL on (\w+)\.$", re.MULTILINE)
+"""This step has no command, because these servers have no service."""
 HOLDS = "while [ ! -e /opt/go ]; do sleep 0.1; done"
 NO_RESTART = {"restart": False}
 """Keeps a crashed primary down, so that the cluster stays blocked until an operator acts."""
@@ -112,11 +116,29 @@ def wal_segment_was_deleted(lab):
     return cluster
 
 
-def promotion_times_out(lab):
-    cluster = planned(lab, limits={"promote": "3s"})
+def promotion_times_out(lab, servers=()):
+    cluster = planned(lab, servers=servers, limits={"promote": "3s"})
     cluster.pg2.configure({"recovery_end_command": HOLDS})
     cluster.pg2.reload()
     cluster.pg1.kill9_postmaster()
+    return cluster
+
+
+def promotion_ends_while_it_is_given_up(lab):
+    servers = lab.pair(synchronous=False)
+    gate = ssh_gate(servers[1])
+    cluster = promotion_times_out(lab, servers)
+    gate.arm("request", "retire")
+    with ThreadPoolExecutor() as pool:
+        cluster.wait_until(lambda: to_do(cluster)[0] == "failoverd fence pg2", 90, "it is overdue")
+        pool.submit(paste, cluster, *to_do(cluster))
+        cluster.wait_until(lambda: gate.holds, 30, "pg2 is about to be stopped")
+        cluster.daemon.signal(signal.SIGSTOP)
+        cluster.pg2.run(["touch", "/opt/go"])
+        cluster.wait_until(lambda: not cluster.pg2.in_recovery, 10, "pg2 is promoted")
+        gate.let_go("deliver")
+        cluster.wait_until(lambda: not cluster.pg2.processes("postgres"), 10, "pg2 is stopped")
+        cluster.daemon.signal(signal.SIGCONT)
     return cluster
 
 
@@ -145,6 +167,7 @@ BLOCKED = {
     standby_was_promoted_by_hand: BlockReason.SPLIT_BRAIN,
     primary_was_demoted_by_hand: BlockReason.DEMOTED,
     promotion_times_out: BlockReason.PROMOTION_PENDING,
+    promotion_ends_while_it_is_given_up: BlockReason.PROMOTION_PENDING,
     new_primary_is_lost_before_confirmation: BlockReason.UNCONFIRMED,
 }
 """LOSS_TOO_LARGE ends when the old primary restarts, and TOO_MANY_FAILOVERS ends like COOLDOWN.
@@ -156,13 +179,19 @@ IN_DEFAULT_RUN = {standby_is_down}
 
 def to_do(cluster: QuickCluster) -> tuple[str, str]:
     """Return the first step's command and its trailing comment, or two empty strings."""
-    match = STEP.search(cluster.monitor.failoverd("status").stdout)
+    status = cluster.monitor.failoverd("status").stdout
+    if start := START.search(status):
+        return start[0], f"on {start[1]}"
+    match = STEP.search(status)
     return (match[1], match[2] or "") if match else ("", "")
 
 
 def paste(cluster: QuickCluster, line: str, note: str) -> None:
     """Run the command on the host that its comment names, or else in a terminal on the monitor."""
     remote = re.match(r"on (\w+)", note)
+    if start := START.match(line):
+        cluster.server(start[1]).start()
+        return
     if remote:
         cluster.server(remote[1]).run(["sh", "-ec", line.removeprefix(AS_OWNER)], user="postgres")
         return

@@ -139,6 +139,9 @@ class Operator:
         if not (command or server.processes):
             host.starts_fail = False
             return None
+        if command.endswith("/standby.signal"):
+            server.standby_signal, server.marker = False, None
+            return None
         if command.startswith("kill -INT"):
             world.shut_down(server)
             return None

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from failoverd.core.commands.operator_commands import command_refusal
-from failoverd.core.facts.cluster import Outcome
+from failoverd.core.facts.cluster import ControlState, Guard, Outcome
 from failoverd.core.facts.values import Lsn
 from failoverd.core.reporting.sentences import state_sentence
 from failoverd.core.reporting.way_out import advice_for_block
@@ -69,7 +71,7 @@ from tests.support.failover_stages import (
     promoting,
     three_promoting,
 )
-from tests.support.ways_out import way_out_of
+from tests.support.ways_out import lines_of, way_out_of
 
 
 def test_old_primary_found_alive_after_promotion_request_is_fenced():
@@ -353,6 +355,47 @@ def test_candidate_stopped_after_promotion_is_never_retired():
         if daemon.asked(Fence):
             daemon.fenced()
     assert daemon.machine.promotion_requested == {PG2}
+
+
+def with_history_file(node):
+    """Describe a node that has written the history file of timeline 2."""
+
+    def described(name, at):
+        seen = node(name, at)
+        facts = replace(seen.host.facts, wal_timeline=2, wal_history=((1, Lsn(HERE)),))
+        return replace(seen, host=replace(seen.host, facts=facts))
+
+    return described
+
+
+def in_recovery(name, at):
+    on_host = host(at, control=ControlState.IN_ARCHIVE_RECOVERY)
+    return replace(cut_off()(name, at), host=on_host)
+
+
+@pytest.mark.parametrize(
+    ("candidate", "is_retired"), [(in_recovery, True), (with_history_file(in_recovery), False)]
+)
+def test_slow_candidate_is_retired_only_until_it_has_a_new_timeline(candidate, is_retired):
+    """Stopping it later cannot undo the promotion, and so would only block the failover."""
+    daemon = three_promoting().answered(Promote, FAILED)
+    daemon.sees(dead(), candidate, cut_off(), after=31).fenced().answered(Promote, FAILED)
+    assert (daemon.state.returns_to.retires == PG2) is is_retired
+
+
+@pytest.mark.parametrize(
+    ("candidate", "is_started"),
+    [
+        (dead(guard=Guard.OURS), True),
+        (with_history_file(dead(ControlState.IN_ARCHIVE_RECOVERY, guard=Guard.OURS)), True),
+        (dead(ControlState.IN_ARCHIVE_RECOVERY, guard=Guard.OURS), False),
+    ],
+)
+def test_candidate_that_was_stopped_too_late_is_started_as_the_primary(candidate, is_started):
+    daemon = asked_in_vain().answered(Retire, FAILED)
+    daemon.sees(dead(guard=Guard.OURS), candidate, cut_off(), after=0.1)
+    expected = ["repair_server pg2", "start_server pg2"] if is_started else ["failoverd fence pg2"]
+    assert lines_of(way_out_of(daemon)) == expected
 
 
 def test_operator_is_told_to_wait_for_a_candidate_that_is_making_progress():
