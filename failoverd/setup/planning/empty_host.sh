@@ -33,6 +33,6 @@ printf '%s\n' "$directories" "$configured" | while IFS= read -r directory; do
 	printf '%s\n' "$names" | head -n 50 | while IFS= read -r name; do [ -z "$name" ] || say entry "$name"; done
 	[ -f "$directory/PG_VERSION" ] || continue
 	say control "$("$bin_dir/pg_controldata" "$directory" 2>/dev/null | tr '\n' '|')"
-	! as_owner "$bin_dir/pg_ctl" status -D "$directory" >/dev/null 2>&1 </dev/null || say running yes
+	! is_running "$directory" </dev/null || say running yes
 	! is_unused "$directory" </dev/null 2>/dev/null || say unused yes
 done

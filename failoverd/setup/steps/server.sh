@@ -36,13 +36,22 @@ await_reload() {
 	return 1
 }
 
+# is_running DIRECTORY: succeed if its server runs. After a power cut, the PID in postmaster.pid may
+# belong to another process of the same user, which pg_ctl would take for the server.
+is_running() (
+	as_owner "$bin_dir/pg_ctl" status -D "$1" >/dev/null 2>&1 || exit 1
+	process=/proc/$(sed -n '1s/^-\{0,1\}//p' "$1/postmaster.pid" 2>/dev/null)
+	case $(cat "$process/comm" 2>/dev/null) in postgres | postmaster) ;; *) exit 1 ;; esac
+	[ ! -e "$process/cwd" ] || [ "$(stat -L -c %d:%i "$process/cwd")" = "$(stat -L -c %d:%i "$1")" ]
+)
+
 # is_unused DIRECTORY: succeed if the cluster has no database, table or large object that initdb did not
 # create. A running server is also asked for objects that have no file. NextOID cannot tell, because
 # ANALYZE advances it. Source: src/include/access/transam.h, FirstNormalObjectId.
 is_unused() (
 	paths=$(cd "$1" && find base global pg_tblspc ! -name 2613 -o -size +0) || exit 1
 	printf '%s\n' "$paths" | awk -F / '$NF + 0 >= 16384 || $NF == "2613" { exit 1 }' || exit 1
-	as_owner "$bin_dir/pg_ctl" status -D "$1" >/dev/null 2>&1 || exit 0
+	is_running "$1" || exit 0
 	port=$(sed -n 4p "$1/postmaster.pid") socket_dir=$(sed -n 5p "$1/postmaster.pid")
 	for database in postgres template1; do
 		[ "$(sql -d "$database" -c "select max(oid) < 16384 from (select oid from pg_roles union all select oid from pg_class

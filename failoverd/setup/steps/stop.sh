@@ -1,5 +1,3 @@
-is_running() { as_owner "$bin_dir/pg_ctl" status -D "$data_dir" >/dev/null 2>&1; }
-
 # control_unit VERB: run systemctl on the unit. Other users than root need setup's sudo rules.
 control_unit() {
 	if [ "$(id -u)" = 0 ]; then systemctl "$1" "$unit"; else sudo -n systemctl "$1" "$unit"; fi
@@ -8,5 +6,5 @@ control_unit() {
 # Stop the unit first, because systemd may restart a server that was stopped in another way.
 stop_server() {
 	[ -z "$unit" ] || ! systemctl is-active --quiet "$unit" || control_unit stop
-	! is_running || as_owner "$bin_dir/pg_ctl" stop -D "$data_dir" -m fast -w -t 100 >/dev/null
+	! is_running "$data_dir" || as_owner "$bin_dir/pg_ctl" stop -D "$data_dir" -m fast -w -t 100 >/dev/null
 }

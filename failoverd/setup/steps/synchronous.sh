@@ -12,6 +12,6 @@ take_back() {
 		await_reload "select current_setting('synchronous_standby_names') = ''"
 	else
 		# A server that has no free connection slot still reloads.
-		as_owner "$bin_dir/pg_ctl" reload -D "$data_dir" >/dev/null 2>&1 || :
+		! is_running "$data_dir" || as_owner "$bin_dir/pg_ctl" reload -D "$data_dir" >/dev/null 2>&1 || :
 	fi
 }
