@@ -93,7 +93,7 @@ def primary_was_never_healthy(lab):
     cluster = QuickCluster(lab, *servers, lab.monitor.start_daemon(), ledger)
     # The gate holds only one write. A first request for the status can take until the next one.
     cluster.wait_until(
-        lambda: gate.holds and "pg1 is the primary" in cluster.daemon.log_text(),
+        lambda: gate.holds and "pg1 is the primary" in cluster.daemon.log_text,
         10,
         "a test write is under way",
     )
