@@ -84,18 +84,21 @@ def primary_was_demoted_by_hand(lab):
 
 
 def primary_was_never_healthy(lab):
-    """Kill the primary before the daemon's first test write completes."""
+    """Kill the primary before the daemon's first test write succeeds."""
     servers = lab.pair(synchronous=False)
     ledger = lab.app.start_ledger(list(servers), rate=200)
     gate = lab.keep(SqlGate(lab.monitor))
-    gate.arm("request", servers[0].address, "'failoverd'")
+    test_write = ("request", servers[0].address, "'write check'")
+    gate.arm(*test_write)
     lab.monitor.write_config(lab.servers, failover=NO_RESTART)
     cluster = QuickCluster(lab, *servers, lab.monitor.start_daemon(), ledger)
-    # The gate holds only one write. A first request for the status can take until the next one.
+    # The daemon knows the primary once the first write has timed out, and tries again at once.
+    cluster.wait_until(lambda: gate.holds, 10, "the first test write is under way")
+    gate.arm(*test_write)
     cluster.wait_until(
         lambda: gate.holds and "pg1 is the primary" in cluster.daemon.log_text,
         10,
-        "a test write is under way",
+        "the second test write is under way",
     )
     cluster.pg1.kill9_postmaster()
     gate.let_go("drop")
