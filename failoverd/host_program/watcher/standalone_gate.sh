@@ -169,11 +169,16 @@ drop_later_timelines() {
 
 # PostgreSQL does not start while a stale postmaster.pid names any process of the same user, or on
 # Debian one with "postgres" in its title. After a power cut, that can be the watcher or the daemon's
-# SSH session, both of which stay.
+# SSH session, both of which stay. A boot also hands out the same PIDs again, so one that is unused
+# now may be taken before the server starts.
 # shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
 remove_misleading_pid_file() {
-	read -r pid <"$DATA/postmaster.pid" && read -r name <"/proc/$pid/comm" || return 0
-	case $name in *postgres* | *postmaster*) return 0 ;; esac
+	read -r pid <"$DATA/postmaster.pid" || return 0
+	if read -r name <"/proc/$pid/comm"; then
+		case $name in *postgres* | *postmaster*) return 0 ;; esac
+	else
+		case $(read_note "$GATE/passed") in "$BOOT_ID",*) return 0 ;; esac
+	fi
 	set +f
 	set -- /proc/[0-9]*
 	set -f

@@ -77,6 +77,17 @@ def test_pid_file_that_names_another_program_is_removed_only_if_the_server_is_do
     wait_until(lambda: gate.run() == 0 and not file.exists(), "the gate removes the file")
 
 
+def test_pid_file_with_an_unused_pid_is_removed_only_at_the_first_start_of_a_boot(primary):
+    gate, file = install_gate(primary), primary.data_dir / "postmaster.pid"
+    text = file.read_text()
+    postgres.stop(primary)
+    wait_until(lambda: not postgres.processes(primary), "the server has ended")
+    stale = text.replace(text.split()[0], Path("/proc/sys/kernel/pid_max").read_text().strip(), 1)
+    for is_kept in (False, True):
+        file.write_text(stale)
+        assert (gate.run(), file.exists()) == (0, is_kept)
+
+
 async def test_permit_is_valid_only_in_its_boot_and_until_it_expires(primary):
     gate, boot_id = await closed_gate(primary), (await host_client(primary).facts()).boot_id
     (closed,) = (primary.directory / "host-state").rglob("closed")
