@@ -31,6 +31,7 @@ PREPARATIONS = {
 NEED_IDLE_MACHINE = (
     "test_idle_footprint.py",
     "test_idle_probe.py",
+    "test_pgbouncer_clients.py",
     "test_steady_load.py",
     "test_year.py",
 )

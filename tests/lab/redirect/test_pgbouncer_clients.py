@@ -73,7 +73,7 @@ def test_open_transaction_fails_no_other_client_of_a_switchover(lab):
     sys.stdout.write(f"longest stall: {clients.longest_stall_s:.2f} s\n")
     clients.assert_nothing_lost(cluster.pg1)
     assert clients.errors == []
-    assert clients.longest_stall_s < 2 * PAUSE_TIMEOUT_S  # One failed pause and one switchover.
+    assert clients.longest_stall_s < PAUSE_TIMEOUT_S + 1
 
 
 @pytest.mark.parametrize("fault", ["crash", "lost host"])
