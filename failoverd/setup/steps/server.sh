@@ -40,9 +40,12 @@ await_reload() {
 # belong to another process of the same user, which pg_ctl would take for the server.
 is_running() (
 	as_owner "$bin_dir/pg_ctl" status -D "$1" >/dev/null 2>&1 || exit 1
-	process=/proc/$(sed -n '1s/^-\{0,1\}//p' "$1/postmaster.pid" 2>/dev/null)
-	case $(cat "$process/comm" 2>/dev/null) in postgres | postmaster) ;; *) exit 1 ;; esac
-	[ ! -e "$process/cwd" ] || [ "$(stat -L -c %d:%i "$process/cwd")" = "$(stat -L -c %d:%i "$1")" ]
+	# If anything cannot be read, the answer of pg_ctl stands.
+	process=/proc/$(as_owner sed -n '1s/^-\{0,1\}//p' "$1/postmaster.pid" 2>/dev/null) || exit 0
+	name=$(cat "$process/comm" 2>/dev/null) || exit 0
+	case $name in postgres | postmaster) ;; *) exit 1 ;; esac
+	cwd=$(stat -L -c %d:%i "$process/cwd" 2>/dev/null) && data=$(stat -L -c %d:%i "$1" 2>/dev/null) || exit 0
+	[ "$cwd" = "$data" ]
 )
 
 # is_unused DIRECTORY: succeed if the cluster has no database, table or large object that initdb did not
