@@ -74,6 +74,8 @@ async def _check_not_promoted(effect: Restart, other: Attempt) -> Lsn | None:
     if disk.done:
         _check_disk(effect, other, disk)
     elif not ours:
+        if disk.lacks_data_directory and not other.context.memory.has_seen_running(name):
+            return None
         raise other.not_done(f"{name} may have been promoted: {failure_text(disk)}", NODE_UNSEEN)
     if name in effect.off_timeline:
         return None

@@ -29,7 +29,7 @@ from tests.explore.effects import performed
 from tests.explore.keeper import keeper_report, obeyed, with_acknowledgments
 from tests.explore.memo import Memo
 from tests.explore.probes import view_of
-from tests.explore.world import Keeper, Requester, World, beginning
+from tests.explore.world import EMPTY, Keeper, Requester, World, beginning
 
 BEGAN_AT = 1000.0
 LONG = 31
@@ -75,6 +75,8 @@ class Budget:
     """A host announces its shutdown, and goes on with it at any time."""
     cancellations: int = 0
     """A shutdown that was announced does not take place."""
+    new_nodes: int = 0
+    """The last nodes have no data at first."""
     has_aftermath: bool = True
     """Whether to go on after a failover or after repeated failures, which multiplies the states."""
 
@@ -121,6 +123,8 @@ def first(
 ) -> Node:
     """Return a healthy initial state, already probed and calibrated unless `known` is false."""
     world = beginning(standbys, agent=agent, gated=gated)
+    for name in world.names[len(world.names) - budget.new_nodes :]:
+        world = world.having(name, replace(world[name], process=EMPTY))
     if policy.keeper:
         world = replace(world, keeper=Keeper(is_empty=True))
     node = Node(Machine(), world, world, BEGAN_AT, (), (), BEGAN_AT, budget, 1)

@@ -14,7 +14,7 @@ from failoverd.core.state import events
 from failoverd.core.state.states import name_of
 from tests.explore.node import Node, happens
 from tests.explore.restarts import without_power
-from tests.explore.world import DEAD, HUNG, UP, Server, World
+from tests.explore.world import DEAD, EMPTY, HUNG, UP, Server, World
 
 
 def is_lost(server: Server) -> bool:
@@ -23,8 +23,8 @@ def is_lost(server: Server) -> bool:
 
 
 def survivors(world: World) -> list[NodeName]:
-    """Return the nodes that could serve. A host that is up always has its data in this world."""
-    return [name for name in world.names if not is_lost(world[name])]
+    """Return the nodes that could serve. In this world, a host that is up never loses data."""
+    return [n for n in world.names if not is_lost(world[n]) and world[n].process != EMPTY]
 
 
 def describe(step: NextStep) -> str:

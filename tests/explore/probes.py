@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 
 from failoverd.core.facts.cluster import (
+    NO_DATA_DIR,
     SPOKE,
     ClusterView,
     ControlState,
@@ -24,6 +25,7 @@ from failoverd.core.facts.values import Epoch, Instant, Lsn, NodeName, Timeline,
 from tests.explore.keeper import senders
 from tests.explore.world import (
     CLEAN,
+    EMPTY,
     HUNG,
     LEASE_NAME,
     NAMES,
@@ -45,7 +47,6 @@ def report(
 ) -> NodeReport:
     server = world[name]
     look = Look(_sql(server), now, now)
-    host = Look(Outcome.OK if server.host else Outcome.TIMED_OUT, now, now)
     facts = server_facts(world, name, now) if server.answers else None
     reach = Look()
     if primary is not None and name != primary and server.host:
@@ -59,11 +60,17 @@ def report(
         server=facts,
         last_server=facts,
         write=look if server.answers and not server.recovery else Look(),
-        host=HostReport(
-            host, host_facts(server, now) if server.host else None, _local(server, now)
-        ),
+        host=_host_report(server, now),
         reach_primary=reach,
     )
+
+
+def _host_report(server: Server, now: Instant) -> HostReport:
+    if not server.host:
+        return HostReport(Look(Outcome.TIMED_OUT, now, now), None, _local(server, now))
+    if server.process == EMPTY:
+        return HostReport(Look(Outcome.REJECTED, now, now, code=NO_DATA_DIR))
+    return HostReport(Look(Outcome.OK, now, now), host_facts(server, now), _local(server, now))
 
 
 def _sql(server: Server) -> Outcome:

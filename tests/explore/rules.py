@@ -28,7 +28,7 @@ from tests.explore.effect_rules import effect_violation
 from tests.explore.keeper import deliveries
 from tests.explore.moves import replies
 from tests.explore.node import Budget, Node, tick
-from tests.explore.world import FREEZE, HUNG, UP
+from tests.explore.world import CLEAN, DEAD, FREEZE, HUNG, UP
 
 PROCEDURE = (Fencing, Electing, Salvaging, Promoting, Confirming)
 
@@ -176,7 +176,7 @@ def healed(node: Node) -> Node:
         back = server.recovery or bool(server.guard)
         if server.process == HUNG:
             back = server.recovery
-        if server.gate is not GateState.UNSUPPORTED and server.process not in (UP, HUNG):
+        if server.gate is not GateState.UNSUPPORTED and server.process in (DEAD, CLEAN):
             world = world.having(name, server.reachable())  # failoverd must start the server.
         else:
             world = world.having(name, replace(server.reachable(), process=UP, recovery=back))

@@ -199,6 +199,12 @@ SCENARIOS = {
     "gated: a power cut, the daemon killed": Scenario(
         Budget(power_cuts=1, kills=1), dead_man=True, gated=True
     ),
+    "gated: a new node, a power cut, the daemon killed": Scenario(
+        Budget(new_nodes=1, power_cuts=1, kills=1, has_aftermath=False), gated=True
+    ),
+    "gated: a new node, a crash, a standby lost": Scenario(
+        Budget(new_nodes=1, crashes=1, standbys_lost=1, has_aftermath=False), 2, gated=True
+    ),
     "gated: two power cuts": Scenario(Budget(power_cuts=2), gated=True),
     "gated: a host isolated, the daemon killed": Scenario(
         Budget(losses=1, kills=1), dead_man=True, gated=True

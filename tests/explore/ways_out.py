@@ -102,7 +102,7 @@ class Run:
         assert named or survivors(world), (
             f"nothing survives, and no step names a host: {self.steps}"
         )
-        is_any_reachable = any(server.host for server in world.servers)
+        is_any_reachable = any(world[name].host for name in survivors(world))
         return not is_any_reachable and any(name and is_lost(world[name]) for name in named)
 
     def _take_steps(self) -> None:

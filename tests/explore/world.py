@@ -23,7 +23,7 @@ FREEZE = SavedSettings((("primary_conninfo", ""),))
 """What `ReadSettings` finds on a frozen standby. The daemon must never save it."""
 EVIDENCE = Evidence("said by the world")
 FAILED = EffectFailed("unknown", Evidence("no answer"))
-UP, HUNG, DEAD, CLEAN = "up", "hung", "dead", "clean"
+UP, HUNG, DEAD, CLEAN, EMPTY = "up", "hung", "dead", "clean", "empty"
 LEASE_NAME = "arming"
 NAMES = tuple(NodeName(name) for name in ("pg1", "pg2", "pg3"))
 
@@ -44,7 +44,7 @@ class Requester(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """One server and its host. `process` is up, hung, dead, or clean (shut down)."""
+    """One server and its host. `process` is up, hung, dead, clean (shut down) or empty (new)."""
 
     process: str = UP
     host: bool = True
@@ -121,8 +121,9 @@ class Server:
         """Return the server after a loss of power. A lease stays on its disk, and has expired."""
         gate = GateState.CLOSED if self.gate_closes_at_boot else self.gate
         dead_man = self.dead_man if self.keeps_lease else None
+        process = EMPTY if self.process == EMPTY else DEAD
         return replace(
-            self, process=DEAD, fired=False, start_requested=False, starting=False, unmarking="",
+            self, process=process, fired=False, start_requested=False, starting=False, unmarking="",
             dead_man=dead_man, expired=bool(dead_man), gate=gate, gate_closes_at_boot=False,
             is_shutting_down=False,
         )  # fmt: skip
@@ -197,7 +198,7 @@ class World:
     def started_by_unit(self, name: NodeName) -> World:
         """Start a server that is down through its unit, which a closed gate holds back."""
         server = self[name]
-        if server.is_shutting_down:
+        if server.is_shutting_down or server.process == EMPTY:
             return self
         recovery = server.recovery or bool(server.guard)
         if server.gate is GateState.CLOSED and not recovery:

@@ -351,6 +351,10 @@ class Memory:
         """
         return self.system_identifier not in (None, server.system_identifier)
 
+    def has_seen_running(self, node: NodeName) -> bool:
+        """Return whether the node's server was ever seen to stream, or to run on its host."""
+        return node in self.standby_timelines or node in self.calibrations
+
 
 def writable_servers(view: ClusterView, memory: Memory) -> dict[NodeName, ServerFacts]:
     """Return the nodes that accept writes, leaving out servers known to be of another cluster."""

@@ -195,7 +195,7 @@ def _why_not_restart_promoted(machine: Machine, node: NodeName, policy: Policy) 
 
 
 def unseen_nodes(machine: Machine, policy: Policy, *, is_final: bool = False) -> list[NodeName]:
-    """Return the other nodes that could be primaries: neither fenced nor seen to be standbys.
+    """Return the other nodes that could be primaries: not fenced, new and empty, or standbys.
 
     With `is_final`, no action will check the hosts again, so only this round's probes count.
     """
@@ -210,7 +210,19 @@ def unseen_nodes(machine: Machine, policy: Policy, *, is_final: bool = False) ->
         if node != machine.memory.primary
         and not machine.kept_out(node)
         and not is_standby(machine.view.report(node))
+        and not _awaits_first_copy(machine, node, is_final=is_final)
     ]
+
+
+def _awaits_first_copy(machine: Machine, node: NodeName, *, is_final: bool) -> bool:
+    """Return whether the node is new and has no data yet, as during `failoverd add`.
+
+    If a node that has run lacks its data, a volume with a promoted server may just not be mounted.
+    """
+    report = machine.view.report(node)
+    has_run = machine.memory.has_seen_running(node) or report.last_server is not None
+    is_empty = report.lacks_data_directory and (report.host_of_now or not is_final)
+    return is_empty and not has_run and node not in machine.jobs
 
 
 def required_position(machine: Machine) -> Lsn | None:

@@ -64,6 +64,18 @@ async def test_primary_is_not_started_beside_a_node_that_was_promoted_and_crashe
     assert_refused(await perform(START_PRIMARY, context), primary, "later timeline 2")
 
 
+async def test_node_without_data_holds_the_primary_back_only_if_it_has_run(primary, standby):
+    context = effect_context(primary, standby)
+    crash(standby)
+    crash(primary)
+    (standby.data_dir / "PG_VERSION").unlink()
+    has_run = replace(context.memory, standby_timelines={PG2: Timeline(1)})
+    refused = await perform(START_PRIMARY, replace(context, memory=has_run))
+    assert_refused(refused, primary, "pg2 may have been promoted")
+    is_new = replace(context.memory, standby_timelines={}, calibrations={})
+    assert isinstance(await perform(START_PRIMARY, replace(context, memory=is_new)), Restarted)
+
+
 async def test_primary_that_was_restored_from_a_snapshot_is_not_started(primary, standby):
     context, snapshot = effect_context(primary, standby), primary.directory / "snapshot"
     shutil.copytree(primary.data_dir / "pg_wal", snapshot)

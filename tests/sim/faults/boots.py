@@ -105,6 +105,18 @@ def _restored_from_snapshot(s: Stage, f: Fault, host: Host) -> None:
     host.server.is_from_snapshot = True
 
 
+def _data_missing(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
+    """Hide the data directory. From the start of the run, this makes the node a new one."""
+    host.lacks_data = True
+    s.world.die(host.server)
+
+    def mount() -> None:
+        host.lacks_data = False
+        s.world.start_service(host, by="its operator")
+
+    return mount
+
+
 BOOTS: dict[str, Injector] = {
     "host lost": _host_lost,
     "reboot": _reboot,
@@ -116,6 +128,7 @@ BOOTS: dict[str, Injector] = {
 }
 SCRIPTED_BOOTS: dict[str, Injector] = {
     "restored from a snapshot": _restored_from_snapshot,
+    "data missing": _data_missing,
     "gate overridden": _gate_overridden,
 }
 """Faults that only scripted scenarios use, because failoverd cannot survive them in general."""

@@ -29,6 +29,7 @@ from tests.sim.model.host_request import (
     DONE,
     EXPIRED,
     FOREIGN_GUARD,
+    NO_DATA_DIR,
     NOT_DONE,
     OTHER_MANAGER,
     SILENT,
@@ -118,6 +119,8 @@ def perform(world: World, host: Host, act: Act) -> Steps:
     assert act.verb in VERBS, f"add the verb {act.verb} to tests/sim/model/host_program.py"
     if act.verb in restart_verbs.NEW_VERBS and host.gate is GateState.UNSUPPORTED:
         return Answer(NOT_DONE, "unknown verb")
+    if host.lacks_data:
+        return Answer(NO_DATA_DIR, "no data directory")
     if act.verb not in _OF_ANY_CLUSTER and act.system != host.server.system:
         return Answer(WRONG_CLUSTER, "another cluster's data directory")
     if act.verb in _ACTIONS:

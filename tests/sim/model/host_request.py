@@ -14,6 +14,7 @@ from tests.sim.model.running_effect import RunningEffect
 DONE = 0
 WRONG_CLUSTER = 10
 NOT_DONE = 11
+NO_DATA_DIR = 12
 ALIVE = 13
 STALE_EPOCH = 14
 EXPIRED = 15

@@ -290,6 +290,8 @@ class Host:
     """A copy of the machine, which the calls of effects reach instead of it."""
     rejoin: RejoinState | None = None
     starts_fail: bool = False
+    lacks_data: bool = False
+    """Whether the data directory is missing, because the node is new or a volume is not mounted."""
     watcher_restarts: bool = False
     """Whether the record lets the watcher restart the primary after a crash."""
     stopped_on_purpose_at: float | None = None

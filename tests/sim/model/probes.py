@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from failoverd.core.facts.cluster import (
+    NO_DATA_DIR,
     NOT_TRIED,
     Cause,
     HostReport,
@@ -220,6 +221,8 @@ def look_at_host(daemon: Daemon, name: NodeName, *, local_socket: bool) -> HostR
     found = look(outcome, began, began + (1.0 if outcome is Outcome.TIMED_OUT else 0.02))
     if outcome is not Outcome.OK:
         return HostReport(found)
+    if host.lacks_data:
+        return HostReport(replace(found, outcome=Outcome.REJECTED, code=NO_DATA_DIR))
     socket = connect_outcome(world, name, name) if local_socket else Outcome.NOT_TRIED
     if socket not in (Outcome.OK, Outcome.REFUSED, Outcome.TIMED_OUT, Outcome.NOT_TRIED):
         socket = Outcome.REJECTED

@@ -136,7 +136,7 @@ class World:
         server = host.server
         if not host.runs or server.postmaster or server.orphan or host.disk_full:
             return False
-        if host.shutdown is not None:
+        if host.shutdown is not None or host.lacks_data:
             return False
         if host.starts_fail or server.placeholders:
             self.log(name, f"is started by {by}, and fails")

@@ -268,6 +268,17 @@ def _restarts(plan: Planned) -> Iterator[tuple[str, Plan]]:
         "a standby is promoted by hand and lost while the daemon is away",
         attended(_monitor_off(5.0), CRASH, promoted, _off("writer", 20.0, AT + 2.0)),
     )
+    unmounted = Fault(AT + 2.0, "data missing", "writer", 20.0)
+    yield (
+        "a standby is promoted by hand and loses its volume while the daemon is away",
+        attended(_monitor_off(5.0), CRASH, promoted, unmounted),
+    )
+    new = Fault(0.0, "data missing", "a standby", 30.0)
+    for name, outage in (
+        ("a crash", (CRASH,)),
+        ("a power cut", (Fault(AT, "power cut", lasts=5),)),
+    ):
+        yield f"{name} beside a new, empty node", plan(new, *outage, serves_at=25.0, failovers=0)
     unseen = (_off("a standby", 20.0), replace(CRASH, at=AT + 3.0), replace(pause, at=AT + 6.0))
     yield (
         "a pause while the primary is down and its standby is unreachable",

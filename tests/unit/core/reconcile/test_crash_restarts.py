@@ -43,6 +43,7 @@ from tests.support.failover_stages import NOTHING
 from tests.support.lease import UNATTENDED_TRIO, leased_cluster, witness
 from tests.support.unattended import (
     UNATTENDED,
+    Cluster,
     detached_standby,
     down_primary,
     down_standby,
@@ -51,6 +52,7 @@ from tests.support.unattended import (
     primary,
     standby,
 )
+from tests.support.ways_out import without_data
 
 DID_NOT_START = EffectFailed(NOT_STARTED, Evidence("FATAL: could not access the lock file"))
 WITHOUT_SWITCH = replace(UNATTENDED, dead_man=None)
@@ -163,6 +165,15 @@ def test_dead_man_switch_is_forgotten_before_the_primary_starts():
 def test_primary_is_not_restarted_if_another_node_may_have_been_promoted(other):
     cluster = crash(healthy_cluster(replace(WITHOUT_SWITCH, on_crash=OnCrash.RESTART)), other)
     assert (PG1, True) not in restarted_nodes(cluster)
+
+
+@pytest.mark.parametrize(("before", "expected"), [(without_data, [(PG1, True)]), (standby(), [])])
+def test_node_without_data_holds_the_primary_back_only_if_it_has_run(before, expected):
+    cluster = Cluster(WITHOUT_SWITCH)
+    for _ in range(3):
+        cluster.sees(primary(), before).set_gates()
+    assert restarted_nodes(crash(cluster, without_data, BOOTED)) == expected
+    assert all(not request.unreachable for request in cluster.asked(Restart))
 
 
 @pytest.mark.parametrize(("allowed", "expected"), [(True, [(PG1, True)]), (False, [])])
