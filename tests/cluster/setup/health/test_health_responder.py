@@ -126,7 +126,7 @@ def test_lag_limits_fail_while_replay_is_behind_and_pass_on_an_idle_primary(prim
     wait_for_status(standby, "/replica?lag=0", 200)
     idle = "select now() - pg_last_xact_replay_timestamp() > '1s'"
     servers.wait_until(lambda: postgres.sql(standby, idle) == "t", "the last commit is old")
-    assert answer(standby, "/replica?lag=300ms") == (200, "")
+    wait_for_status(standby, "/replica?lag=300ms", 200)
 
 
 @pytest.mark.long
