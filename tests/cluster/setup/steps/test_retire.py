@@ -14,12 +14,12 @@ from failoverd.setup.steps.steps import Step
 pytestmark = pytest.mark.long
 
 
-def retire(server):
+def retire(server, prologue=""):
     arguments = {
         "data_dir": str(server.data_dir), "bin_dir": str(server.binaries.directory),
         "owner": server.data_dir.owner(), "unit": "", "debian_cluster": "", "detaches": "",
     }  # fmt: skip
-    result = Shell("").run(Step(server.name, "stop", Kind.RETIRE, arguments).act)
+    result = Shell("").run(prologue + Step(server.name, "stop", Kind.RETIRE, arguments).act)
     assert result.status == 0, result
 
 
@@ -32,6 +32,13 @@ def leave_stale_pid_file(server, pid):
 
 def test_running_server_is_stopped(primary):
     retire(primary)
+    assert not (primary.data_dir / "postmaster.pid").exists()
+
+
+@pytest.mark.parametrize("program", ["cat", "stat"])
+def test_server_whose_process_cannot_be_inspected_is_stopped(primary, program):
+    body = f'case "$*" in */proc/*) return 1 ;; esac; command {program} "$@"'
+    retire(primary, f"{program}() {{ {body}; }}\n")
     assert not (primary.data_dir / "postmaster.pid").exists()
 
 
