@@ -656,7 +656,7 @@ def wait_until_all_are_back(cluster: QuickCluster) -> None:
 
 def holds(lab: Lab, installation: Installation) -> None:
     """Assert that failoverd's guarantees hold in the installation."""
-    installation = {**installation, **USERLANDS[installation["userland"]].requires}
+    installation = USERLANDS[installation["userland"]].adjusted(installation)
     cluster = set_up(lab, installation)
     nothing_fails(cluster)
     trial = None

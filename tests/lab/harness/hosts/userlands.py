@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.lab.harness.hosts.majors import (
+    BEFORE_ITS_RELEASE,
     OF_THE_LAB,
     debian_tree,
     from_conda,
@@ -124,6 +125,14 @@ class Userland:
     """Sections that a configuration needs if `failoverd setup` does not write it."""
     requires: Mapping[str, str] = field(default_factory=dict[str, str])
     """The values that this userland requires in other dimensions (see installations.py)."""
+
+    def adjusted(self, installation: Mapping[str, str]) -> Mapping[str, str]:
+        """Return the nearest installation that this userland can run."""
+        major = int(installation["major"])
+        # These hosts get PostgreSQL from conda-forge, which has only released versions.
+        while self.base is _with_rust_programs and major in BEFORE_ITS_RELEASE:
+            major -= 1
+        return {**installation, "major": str(major), **self.requires}
 
     def host(self, major: int = OF_THE_LAB) -> type[DatabaseHost]:
         """Return a host class with this userland."""
