@@ -9,9 +9,10 @@ from dataclasses import dataclass, field
 from failoverd.core.facts.cluster import GateState
 from failoverd.core.facts.values import Epoch, NodeName
 from failoverd.core.policy import CooldownMode, Mode
-from failoverd.core.state.events import Trigger
+from failoverd.core.state.events import OperatorFailover, Trigger
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.states import Confirming, Fencing
+from failoverd.core.state.states import Confirming, Fencing, Promoting
+from failoverd.daemon.journaled_machine import StepDone
 from tests.sim.invariants.beliefs import Beliefs
 from tests.sim.invariants.losses import Losses
 from tests.sim.invariants.visibility import Visibility
@@ -66,6 +67,11 @@ class Failovers:
         self._check_waited(d, primary, incident.diagnosis)
         if not jumped:
             self._check_rate_limits(d, known, after, incident.diagnosis)
+
+    def check_order(self, d: Daemon, due: StepDone) -> None:
+        starts = isinstance(due.event, OperatorFailover) and isinstance(due.after.state, Fencing)
+        if starts and isinstance(due.before.state, (Promoting, Confirming)):
+            self.fail(f"{d.name} starts a failover again although it is promoting a node")
 
     def _check_rate_limits(
         self, d: Daemon, known: DaemonHistory, m: Machine, diagnosis: str

@@ -379,6 +379,7 @@ class Invariants:
             known.confirmed_at, known.automatic = None, 0
         if after.epoch < before.epoch:
             self.fail(f"{d.name}: the epoch goes back from {before.epoch} to {after.epoch}")
+        self.begun.check_order(d, due)
         if isinstance(after.state, Fencing) and before.incident is None:
             alone = not self.independent and not self.world.hands
             self.begun.begins(d, known, after, alone=alone)
