@@ -191,9 +191,13 @@ def election_of_step(before: Machine, after: Machine, policy: Policy) -> Electio
     was, now = before.state, after.state
     if (
         isinstance(was, states.Salvaging)
-        and isinstance(now, states.Promoting)
+        and isinstance(now, (states.Salvaging, states.Promoting))
         and now.candidate != was.candidate
     ):
+        if isinstance(now, states.Salvaging):
+            election = final_election(after.incident, after, policy, now.proof, after.frozen)
+            if election.candidate == now.candidate:
+                return election
         # The copy has changed the ranking, and the report must name the node that is promoted.
         frozen, why = after.frozen.get(now.candidate), f"ranks below {now.candidate} after the copy"
         others = dict.fromkeys(sorted(after.frozen.keys() - {now.candidate}), why)

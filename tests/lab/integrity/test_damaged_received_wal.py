@@ -53,3 +53,5 @@ def test_no_acknowledged_commit_is_lost_to_damaged_wal_on_a_standby(lab, standby
     primary = lab.monitor.wait_until(lambda: writable_primary(lab), 150, "a primary accepts writes")
     report = lab.monitor.failoverd("report", check=False).stdout
     assert primary.sql("select count(*) from ledger") == "100", report
+    if others:
+        assert f"{primary.name} took over" in report

@@ -11,6 +11,7 @@ from failoverd.core.facts.evidence import Frozen, ProofKind, WalEnd, WalLoss
 from failoverd.core.facts.values import Lsn, Timeline
 from failoverd.core.failover.fence_proof import fence_again
 from failoverd.core.failover.salvage import ATTEMPTS, source_of
+from failoverd.core.reporting.step_incident import election_of_step
 from failoverd.core.state.effects import Fence, Freeze, Salvage, Thaw, Unfence
 from failoverd.core.state.events import OperatorUnfences
 from failoverd.core.state.results import (
@@ -397,6 +398,13 @@ def test_damaged_wal_is_salvaged_from_the_point_of_damage():
 def test_intact_standby_is_preferred_to_one_with_damaged_wal():
     daemon = elected_under_guarantee(TRIO).answered(Salvage, DAMAGED)
     assert (daemon.state.candidate, daemon.state.position) == (PG3, Lsn(HERE))
+
+
+def test_choice_of_another_standby_during_the_copy_is_recorded():
+    daemon = elected_under_guarantee(TRIO)
+    before = daemon.machine
+    election = election_of_step(before, daemon.answered(Salvage, DAMAGED).machine, TRIO)
+    assert election.candidate == PG3
 
 
 def test_synchronous_standby_is_not_promoted_at_damage_that_cannot_be_repaired():
