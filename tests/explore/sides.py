@@ -22,7 +22,7 @@ from tests.explore.world import World
 
 PATIENCE_S = 1.0
 PRIVATE = (ReadSettings, Redirect, PreparePrimary)
-KINDS = tuple(f.name for f in fields(Budget) if f.name not in ("orders", "power_cuts"))
+KINDS = tuple(f.name for f in fields(Budget) if f.name not in ("orders", "power_cuts", "new_nodes"))
 NOTHING = Budget()
 
 T = TypeVar("T", bound=Hashable)
