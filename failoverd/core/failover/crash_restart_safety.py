@@ -195,8 +195,9 @@ def _why_not_restart_promoted(machine: Machine, node: NodeName, policy: Policy) 
 
 
 def unseen_nodes(machine: Machine, policy: Policy, *, is_final: bool = False) -> list[NodeName]:
-    """Return the other nodes that could be primaries: not fenced, new and empty, or standbys.
+    """Return the other nodes that could be primaries.
 
+    A node is ruled out if it is fenced, is seen to be a standby, or is new and has no data yet.
     With `is_final`, no action will check the hosts again, so only this round's probes count.
     """
 

@@ -420,8 +420,8 @@ class Restart(OnNode):
     unreachable: frozenset[NodeName] = frozenset()
     """Unreachable nodes that do not prevent the primary from being started.
 
-    Every other node that is not fenced must respond and show that it is a standby, or is new and
-    has no data yet.
+    Every other node that is not fenced must respond and show that it is a standby, unless it is new
+    and has no data yet.
     """
     frozen: frozenset[NodeName] = frozenset()
     """Standbys that this daemon has detached."""
