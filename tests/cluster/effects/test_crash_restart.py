@@ -34,6 +34,10 @@ def replicate(primary, standby, statement):
     wait_until(lambda: postgres.sql(standby, replayed) == "t", "the standby catches up")
 
 
+def having_seen_the_standby(context):
+    return replace(context, memory=replace(context.memory, standby_timelines={PG2: Timeline(1)}))
+
+
 def assert_refused(result, server, text):
     assert isinstance(result, EffectFailed)
     assert result.reason != NOT_STARTED
@@ -69,11 +73,9 @@ async def test_node_without_data_holds_the_primary_back_only_if_it_has_run(prima
     crash(standby)
     crash(primary)
     (standby.data_dir / "PG_VERSION").unlink()
-    has_run = replace(context.memory, standby_timelines={PG2: Timeline(1)})
-    refused = await perform(START_PRIMARY, replace(context, memory=has_run))
+    refused = await perform(START_PRIMARY, having_seen_the_standby(context))
     assert_refused(refused, primary, "pg2 may have been promoted")
-    is_new = replace(context.memory, standby_timelines={}, calibrations={})
-    assert isinstance(await perform(START_PRIMARY, replace(context, memory=is_new)), Restarted)
+    assert isinstance(await perform(START_PRIMARY, context), Restarted)
 
 
 async def test_primary_that_was_restored_from_a_snapshot_is_not_started(primary, standby):
@@ -87,7 +89,7 @@ async def test_primary_that_was_restored_from_a_snapshot_is_not_started(primary,
 
 
 async def test_primary_is_not_started_beside_a_silent_node_unless_that_is_allowed(primary, standby):
-    context = effect_context(primary, standby)
+    context = having_seen_the_standby(effect_context(primary, standby))
     crash(primary)
     crash(standby)
     standby.data_dir.rename(standby.directory / "unmounted")

@@ -20,6 +20,7 @@ from tests.support.unattended import (
     primary,
     standby,
 )
+from tests.support.ways_out import without_data
 
 
 def requests(cluster):
@@ -83,6 +84,16 @@ def test_pause_does_not_start_a_rebooted_primary_while_a_node_is_unreachable():
     assert requests(cluster.set_gates().sees(down_primary(boot_id="second"), standby())) == {
         PG1: False
     }
+
+
+@pytest.mark.parametrize(("before", "is_opened"), [(without_data, True), (standby(), False)])
+def test_pause_starts_a_rebooted_primary_beside_an_empty_node_only_if_it_is_new(before, is_opened):
+    cluster = Cluster(PAIR)
+    for _ in range(3):
+        cluster.sees(primary(), before).set_gates()
+    cluster.told(OperatorPause("dba")).set_gates()
+    cluster.sees(down_primary(boot_id="second"), without_data)
+    assert (requests(cluster).get(PG1) is False) == is_opened
 
 
 def test_gate_stays_closed_when_a_node_that_was_promoted_in_a_pause_disappears():
