@@ -139,7 +139,7 @@ def test_other_failoverd_and_other_manager_on_database_host_are_reported(lab):
         assert (
             f"another failoverd monitors this node from {cluster.pg1.address}" in result["sentence"]
         )
-        assert "failover.mode: observe" in result["fix"]
+        assert "set its failover.mode to observe" in result["fix"]
     assert lab.monitor.metric("failoverd_ready") == 0
     assert lab.monitor.metric("failoverd_ready_check", check="other_failoverd") == 0
     cluster.pg1.ends_failoverd(other)
