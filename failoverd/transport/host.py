@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 import asyncssh
 
-from failoverd.core.facts.cluster import BECOME, HOST_PROGRAM, Outcome
+from failoverd.core.facts.cluster import BECOME, HOST_PROGRAM, NO_HOST_PROGRAM, Outcome
 from failoverd.core.facts.evidence import CommandRun
 from failoverd.core.facts.values import NodeName
 from failoverd.host_program.program import program
@@ -251,7 +251,7 @@ class Call:
         run = self._run(shown, duration_s, exit_status)
         code = ""
         if outcome is Outcome.MISCONFIGURED and not begun:
-            code = HOST_PROGRAM if exit_status == REFUSED else BECOME if become else ""
+            code = HOST_PROGRAM if exit_status == REFUSED else BECOME if become else NO_HOST_PROGRAM
         # Without a path, the same exit status means only that the location is unknown.
         is_refused = outcome is Outcome.OK and exit_status == HostExit.NO_DATA_DIR
         lacks_data_directory = is_refused and bool(self.arguments.get("data_dir"))

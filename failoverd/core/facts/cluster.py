@@ -140,6 +140,9 @@ NO_HOST_KEY = "no_host_key"
 BECOME = "become"
 """Failure code: the command that switches user, such as sudo, was refused."""
 
+NO_HOST_PROGRAM = "no_host_program"
+"""Failure code: the SSH login worked, but the host's shell did not find the command to run."""
+
 HOST_PROGRAM = "host_program"
 """Failure code: failoverd's program on the host refused an SSH call.
 

@@ -13,6 +13,7 @@ from failoverd.core.facts.cluster import (
     HOST_PROGRAM,
     NO_DATA_DIR,
     NO_HOST_KEY,
+    NO_HOST_PROGRAM,
     Look,
     Outcome,
 )
@@ -304,6 +305,11 @@ def ssh_login(survey: Survey, node: NodeName) -> Check | None:
                 "this reinstalls the host program; to print it instead: failoverd host-program"
                 f" {name}",
             ),
+        )
+    if look.code == NO_HOST_PROGRAM:
+        return fails(
+            "the SSH login works, but the host program or a command that starts it was not found",
+            here("failoverd setup", "this reinstalls the host program"),
         )
     if look.code == NO_DATA_DIR:
         return _without_data_directory(survey, node, f"SSH works, but the host has {look.detail}")

@@ -36,7 +36,7 @@ DAMAGES = {
     "sudo rule removed": ("rm /etc/sudoers.d/failoverd_setup", "sudo rule"),
     "sudo rule emptied": ("truncate -s 0 /etc/sudoers.d/failoverd_setup", "sudo rule"),
     "key removed": ("sed -i /failoverd-host/d ~postgres/.ssh/authorized_keys", "SSH key"),
-    "host program removed": ("rm /usr/local/libexec/failoverd-host", "host program"),
+    "host program removed": ("rm /usr/local/libexec/failoverd-host", "its program"),
 }
 
 

@@ -223,6 +223,10 @@ def test_incomplete_answer_is_never_done(exit_status, output, outcome):
     assert host_facts(answer, Instant(0.0)) is None
 
 
+def test_missing_program_is_not_taken_for_a_refused_login():
+    assert call().answer(127, "", 0.1).code == "no_host_program"
+
+
 def test_login_shell_output_is_ignored():
     noise = "Welcome!\nuser=somebody\nguard=foreign\n"
     answer = answered(f"{noise}begin={NONCE}\nuser=postgres\nguard=none\n")

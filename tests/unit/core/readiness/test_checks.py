@@ -173,6 +173,8 @@ BROKEN = [
      "failoverd setup"),
     ("ssh_login", known_as(no_host(PG1, Outcome.MISCONFIGURED, "no login")), FAIL, "no login",
      ">> ~/.ssh/authorized_keys'   # on pg1 as root"),
+    ("ssh_login", no_host(PG2, Outcome.MISCONFIGURED, "", "no_host_program"), FAIL,
+     "login works, but the host program", "failoverd setup"),
     ("ssh_login", no_host(PG2, Outcome.MISCONFIGURED, "", "host_program"), FAIL,
      "generated for another server", "failoverd setup"),
     ("ssh_login", no_host(PG1, Outcome.REJECTED, "no data directory"), FAIL, "no data", "data_dir"),
