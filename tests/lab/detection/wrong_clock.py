@@ -30,6 +30,8 @@ def begin_with_a_clock_that_can_be_stepped(cluster: QuickCluster) -> None:
         f"FAKETIME_TIMESTAMP_FILE={STEP}",
         "FAKETIME_NO_CACHE=1",
         "FAKETIME_DONT_FAKE_MONOTONIC=1",
+        # Otherwise a thread that waits for the GIL spins, and the event loop lags.
+        "FAKETIME_FORCE_MONOTONIC_FIX=0",
     ]
     cluster.daemon = monitor.start_daemon(wrapper=["env", *variables])
     monitor.wait_ready(60)
