@@ -11,6 +11,7 @@ from tests.lab.detection.lost import BY_COMMAND, can_be_turned_off, lose_host
 from tests.lab.harness.checks.notifications import NOTIFY, notified
 from tests.lab.harness.clusters.with_rejoin import planned, wait_until_all_stream
 from tests.lab.harness.faults.standby_lag import hold_back
+from tests.lab.harness.hosts.server import BIN_DIR, SOCKET_DIR
 from tests.lab.harness.operators.check_command import results
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
@@ -47,9 +48,11 @@ def test_commits_that_no_standby_acknowledged_are_not_a_confirmed_loss(lab):
     servers = lab.pair(synchronous=True)
     cluster = planned(lab, servers=servers, rate=20, rejoin_delay="1h", daemon=DAEMON, **BY_COMMAND)
     hold_back(cluster.pg1, cluster.pg2)
-    cluster.pg1.wait_for_sql(
-        "select count(*) > 0 from pg_stat_activity where wait_event = 'SyncRep'", "t"
-    )
+    # The application's commit may have reached pg2 already, and only wait for the reply.
+    unsent = "create table unsent ()"
+    cluster.pg1.spawn([f"{BIN_DIR}/psql", "-X", "-h", SOCKET_DIR, "-c", unsent], user="postgres")
+    waiting = f"from pg_stat_activity where wait_event = 'SyncRep' and query = '{unsent}'"
+    cluster.pg1.wait_for_sql(f"select count(*) {waiting}", "1")
     lose_host(cluster)
     cluster.wait_until(lambda: notified(lab, "succeeded"), 60, "pg2 has taken over")
     assert "no synchronous commit was lost" in notified(lab, "succeeded")[0]
