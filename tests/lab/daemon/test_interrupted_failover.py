@@ -6,6 +6,7 @@ import json
 import signal
 import time
 import uuid
+from datetime import datetime
 
 import pytest
 
@@ -140,10 +141,13 @@ def test_pending_guard_removal_survives_daemon_restart(lab):
 def test_guard_keeps_old_primary_read_only_after_reboot(lab):
     """Rule 8: a guarded server starts as a standby, which proves the fence after a reboot too."""
     cluster = half_fenced(lab)
+    # A daemon that saw pg1 start up would cancel the failover, and make it the primary again.
+    cluster.daemon.signal(signal.SIGSTOP)
     reboot(cluster.pg1)
     cluster.pg1.start()
     assert cluster.pg1.in_recovery
     cluster.pg1.run(["rm", "/opt/own/guard_fails"])
+    cluster.daemon.signal(signal.SIGCONT)
     cluster.wait_until_failed_over(60)
     assert guarded(cluster.pg1)
     assert_writes_continue_on(cluster, cluster.pg2)
@@ -169,22 +173,25 @@ def slow_election(lab):
 
 
 def entries(lab):
-    return json.loads(lab.monitor.failoverd("report", "--json").stdout)["entries"]
+    records = json.loads(lab.monitor.failoverd("report", "--json").stdout)["entries"]
+    return [entry | {"at": datetime.fromisoformat(entry["at"]).timestamp()} for entry in records]
 
 
-def position_of(records, answer):
-    return [number for number, entry in enumerate(records) if entry["answer"] == answer]
+def times_of(records, answer):
+    """Return the times of an answer. The journal stores identical answers as one entry."""
+    matching = [entry for entry in records if entry["answer"] == answer]
+    return sorted(at for entry in matching for at in (entry["at"], entry["repeated_until"]) if at)
 
 
 def assert_proved_again_before_the_promotion(lab):
     records = entries(lab)
-    first, *_, last = position_of(records, "Fenced")
-    (promoted,) = position_of(records, "Promoted")
+    first, *_, last = times_of(records, "Fenced")
+    (promoted,) = times_of(records, "Promoted")
     assert first < last < promoted
     entered = [
         entry["sentence"]
-        for entry in records[first:last]
-        if "Failing over: fencing pg1." in entry["sentence"]
+        for entry in records
+        if first < entry["at"] < last and "Failing over: fencing pg1." in entry["sentence"]
     ]
     (sentence,) = entered
     return sentence
