@@ -177,10 +177,13 @@ def entries(lab):
     return [entry | {"at": datetime.fromisoformat(entry["at"]).timestamp()} for entry in records]
 
 
+TIMES = ("at", "repeated_until")
+
+
 def times_of(records, answer):
     """Return the times of an answer. The journal stores identical answers as one entry."""
     matching = [entry for entry in records if entry["answer"] == answer]
-    return sorted(at for entry in matching for at in (entry["at"], entry["repeated_until"]) if at)
+    return sorted(entry[key] for entry in matching for key in TIMES if entry.get(key))
 
 
 def assert_proved_again_before_the_promotion(lab):

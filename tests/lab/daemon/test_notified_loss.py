@@ -50,10 +50,13 @@ def test_commits_that_no_standby_acknowledged_are_not_a_confirmed_loss(lab):
     hold_back(cluster.pg1, cluster.pg2)
     # The application's commit may have reached pg2 already, and only wait for the reply.
     unsent = "create table unsent ()"
-    cluster.pg1.spawn([f"{BIN_DIR}/psql", "-X", "-h", SOCKET_DIR, "-c", unsent], user="postgres")
+    psql = [f"{BIN_DIR}/psql", "-X", "-h", SOCKET_DIR, "-c", unsent]
+    commit = cluster.pg1.spawn(psql, user="postgres")
     waiting = f"from pg_stat_activity where wait_event = 'SyncRep' and query = '{unsent}'"
     cluster.pg1.wait_for_sql(f"select count(*) {waiting}", "1")
     lose_host(cluster)
+    commit.communicate(timeout=30)
+    assert commit.returncode != 0
     cluster.wait_until(lambda: notified(lab, "succeeded"), 60, "pg2 has taken over")
     assert "no synchronous commit was lost" in notified(lab, "succeeded")[0]
 
