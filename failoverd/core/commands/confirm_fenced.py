@@ -210,7 +210,10 @@ def _why_primary_may_run(machine: Machine, policy: Policy) -> str:
     if report.heard or diagnosis in (Diagnosis.PARTITIONED, Diagnosis.HALF_HUNG):
         return describe(report.name, diagnosis)
     if is_primary_heard_by_others(machine, policy):
-        return f"{report.name} is alive, because another host still hears from it"
+        return (
+            f"{report.name} may be alive: another host heard from it a moment ago. If you have just"
+            " turned it off, try again in a few seconds"
+        )
     can_verify = calibrated_host(machine.memory, report) is not None
     if can_verify and not (machine.in_procedure or machine.is_held):
         return f"failoverd can stop {report.name} itself. To replace it: failoverd failover"

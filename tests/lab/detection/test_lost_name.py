@@ -72,10 +72,15 @@ def test_operator_can_replace_the_lost_primary(lab):
     )
 
     failover = ("failover", "--to", "pg2", "--yes", "--no-wait")
-    outputs = [cluster.monitor.failoverd_output(*words) for words in (failover, CONFIRM, failover)]
+    cluster.monitor.failoverd(*failover)
+    cluster.wait_until(
+        lambda: "try again in a few seconds" not in cluster.monitor.failoverd_output(*CONFIRM),
+        20,
+        "pg2 has not heard from pg1 for a while",
+    )
 
     cluster.wait_for_writes(20)
-    assert cluster.primary.name == "pg2", outputs
+    assert cluster.primary.name == "pg2"
 
 
 @pytest.mark.campaign

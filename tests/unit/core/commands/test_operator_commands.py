@@ -251,6 +251,13 @@ def test_confirm_fenced_is_refused_if_primary_may_be_alive():
     assert "no standby can take over" in (refused(unseen, VOUCH) or "")
 
 
+def test_confirm_fenced_right_after_a_power_off_is_told_to_try_again():
+    daemon = watching().sees(gone(), streaming(age=2.0, reach=Outcome.TIMED_OUT))
+    assert "try again in a few seconds" in (refused(daemon, VOUCH) or "")
+    daemon.sees(gone(), streaming(age=3.5, reach=Outcome.TIMED_OUT))
+    assert refused(daemon, VOUCH) is None
+
+
 def test_ack_resets_cooldown_and_daily_count():
     daemon = watching()
     daemon.machine = replace(
