@@ -71,8 +71,9 @@ def test_one_rolling_restart_survives_a_kill_at_the_start_of_each_step(lab):
         set_everywhere(lab.servers, max_connections=value)
         killed: set[str] = set()
         while (step := _next_step(cluster, killed)) is not None:
-            killed.add(step)
             cluster.daemon.kill()
+            # A short step can end before the kill arrives, which then interrupts the next one.
+            killed |= {step, STEP_IN_LOG.findall(cluster.daemon.log_text)[-1]}
             cluster.restart()
             lab.monitor.wait_ready(60)
         sys.stdout.write("".join(f"{step}\n" for step in sorted(killed)))
