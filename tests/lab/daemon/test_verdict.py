@@ -93,7 +93,7 @@ def test_read_only_database_and_bypassing_role_degrade_the_verdict_until_fixed(l
     cluster.pg1.sql("create database shop")
     cluster.pg1.sql("alter database shop set default_transaction_read_only = true")
     cluster.pg1.sql("create role loader; alter role loader set synchronous_commit = off")
-    problems = "Some commits bypass synchronous replication. A database is set read-only."
+    problems = "A database is set read-only. Some commits bypass synchronous replication."
     cluster.wait_until(lambda: problems in first_line(), 30, "both are named")
     for name in ("writable_databases", "synchronous_commit"):
         cluster.pg1.run(
