@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import inspect
+import functools
 
 import pytest
 
@@ -16,13 +16,8 @@ ROLE = server.REPLICATION_ROLE
 @pytest.fixture
 def latin1(monkeypatch):
     """Create clusters in LATIN1, as initdb does under de_DE.ISO-8859-1."""
-    text = inspect.getsource(server.template).replace(
-        '"--locale=C.UTF-8", "-E", "UTF8"', '"--locale=C", "-E", "LATIN1"'
-    )
-    assert "LATIN1" in text
-    namespace = dict(vars(server))
-    exec(text, namespace)
-    monkeypatch.setattr(server, "template", namespace["template"])
+    monkeypatch.setattr(server, "LOCALE_OPTIONS", ("--locale=C", "-E", "LATIN1"))
+    monkeypatch.setattr(server, "template", functools.cache(server.template.__wrapped__))
 
 
 def assert_repointed(lab, password, conninfo):
@@ -47,7 +42,7 @@ def test_standby_with_uri_conninfo_is_repointed(lab):
 
 
 def test_standby_with_non_ascii_password_is_repointed_in_latin1_cluster(lab, latin1):
-    assert lab is not None
     assert_repointed(
         lab, "pässwörd", f"host=192.0.2.11 user={ROLE} application_name=pg3 password=pässwörd"
     )
+    assert lab.servers[2].sql("show server_encoding") == "LATIN1"

@@ -99,6 +99,9 @@ AuthorizedKeysFile .ssh/authorized_keys
 """
 
 
+LOCALE_OPTIONS = ("--locale=C.UTF-8", "-E", "UTF8")
+
+
 @functools.cache
 def template(bin_dir: str, tree: Path, read_only: tuple[Path, ...]) -> Path:
     """Return a new data directory with the lab's roles, table and pg_hba.conf, created once."""
@@ -116,10 +119,7 @@ def template(bin_dir: str, tree: Path, read_only: tuple[Path, ...]) -> Path:
 def initialize(host: Host, bin_dir: str, inside: str, outside: Path) -> None:
     """Create a data directory for the lab. Its path differs inside and outside the host."""
     initdb = [f"{bin_dir}/initdb", "--no-sync", "-k"]
-    host.run(
-        [*initdb, "--locale=C.UTF-8", "-E", "UTF8", "-U", "postgres", "-D", inside],
-        user="postgres",
-    )
+    host.run([*initdb, *LOCALE_OPTIONS, "-U", "postgres", "-D", inside], user="postgres")
     single = [f"{bin_dir}/postgres", "--single", "-D", inside, "-c", "log_min_messages=error"]
     # The default before version 14 is md5, which the lab's pg_hba.conf rejects.
     single += ["-c", "password_encryption=scram-sha-256", DATABASE]
