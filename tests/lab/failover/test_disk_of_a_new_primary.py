@@ -67,7 +67,7 @@ def test_failed_rejoin_does_not_fill_new_primary(lab):
     pg1.kill9_postmaster()
     cluster.wait_until_failed_over()
     lab.monitor.failoverd("rejoin", "pg1", "--yes", "--no-wait", check=False)
-    given_up = "could not rejoin and remains stopped"
+    given_up = "pg1 could not rejoin: pg2 does not accept a replication connection"
     cluster.wait_until(
         lambda: given_up in cluster.status()["nodes"]["pg1"]["job_detail"],
         240,
