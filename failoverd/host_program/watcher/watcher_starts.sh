@@ -128,9 +128,12 @@ check_start() {
 is_start_needed() {
 	[ "$GUARD" = none ] && [ "$SYSTEM_IDENTIFIER" = "$FD_system_identifier" ] || return 1
 	if find_postmaster && read_started "$POSTMASTER" && [ "$STARTED" -gt "$KILLED" ]; then return 1; fi
-	# A server that was killed during its shutdown was meant to stop.
-	{ [ "$KILLED" != 0 ] && [ "$PID_FILE_STATUS" != stopping ]; } || read_start_request || has_crashed
+	{ [ "$KILLED" != 0 ] && ! was_shutting_down; } || read_start_request || has_crashed
 }
+
+# A server that was killed during its shutdown was meant to stop. It may also have finished, and removed
+# postmaster.pid, between the watcher's scan and the kill.
+was_shutting_down() { [ "$PID_FILE_STATUS" = stopping ] || { [ -z "$PID_FILE_PID" ] && [ "$CONTROL_STATE" = 'shut down' ]; }; }
 
 # PostgreSQL takes a zombie for a running postmaster, and some init processes are slow to reap one.
 awaits_reaping() {

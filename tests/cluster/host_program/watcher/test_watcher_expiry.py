@@ -134,6 +134,17 @@ async def test_shutdown_that_the_watcher_ends_by_a_kill_is_not_undone(gated, sta
     assert not postgres.processes(gated.server)
 
 
+async def test_shutdown_that_ends_while_the_watcher_looks_is_not_undone(gated, standby):
+    """The postmaster removes its PID file just before it exits. Here that moment lasts longer."""
+    async with shutdown_that_waits_for(standby, gated):
+        gated.wait_for_phase("expired")
+        assert (await gated.host.facts()).control_state == "shut down"
+        (gated.server.data_dir / "postmaster.pid").unlink()
+        gated.wait_until_down()
+    gated.wait_for_beat(uptime_cs() + 400)
+    assert not postgres.processes(gated.server)
+
+
 async def test_clean_shutdown_outlasts_the_lease_and_is_not_undone(gated, standby):
     async with shutdown_that_waits_for(standby, gated):
         gated.wait_for_phase("expired")
@@ -194,11 +205,11 @@ async def test_witness_vouches_at_its_last_address_if_its_name_does_not_resolve(
     await gated.arm(
         standby, peers=f"{standby.name} {login} hostaddr=127.0.0.1 host={name} hostaddr=''"
     )
-    starts = count_starts(gated)
+    pid = postgres.postmaster_pid(gated.server)
 
     gated.wait_for_beat(uptime_cs() + GRANT_CS + 100)
 
-    assert (gated.watcher().phase, count_starts(gated)) == ("armed", starts)
+    assert (gated.watcher().phase, postgres.postmaster_pid(gated.server)) == ("armed", pid)
 
 
 async def test_last_address_is_not_used_while_some_peer_is_no_witness(gated, standby):
