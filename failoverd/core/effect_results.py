@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from failoverd.core.diagnosis.outage import after_releasing_commits
 from failoverd.core.diagnosis.restores import highest_flushed
 from failoverd.core.facts.backoff import Backoff
 from failoverd.core.facts.divergence import DivergenceCount
@@ -232,6 +233,8 @@ def _record_synchronous(
     if is_set and change.standby is None and machine.memory.promise is not None:
         promise = after_overwriting(machine.memory.promise, change.names)
         machine = replace(machine, memory=replace(machine.memory, promise=promise))
+    if is_set and change.standby is None and not change.names:
+        machine = replace(machine, memory=after_releasing_commits(machine.memory))
     at = in_seconds(now, RETRY_S if is_set else URGENT_RETRY_S)
     return replace(machine, synchronous=replace(change, attempt=change.attempt + 1, retry_at=at))
 

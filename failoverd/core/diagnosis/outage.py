@@ -70,6 +70,12 @@ def track_outage(
     return replace(outage, is_only_unreachable=known.is_only_unreachable, down_by=known.down_by)
 
 
+def after_releasing_commits(memory: Memory) -> Memory:
+    """End an outage in which commits only hung. The primary may fail before a probe shows that."""
+    only_hangs = memory.outage is not None and memory.outage.hangs_since is not None
+    return replace(memory, outage=None) if only_hangs else memory
+
+
 def _while_failing(
     before: Memory, memory: Memory, primary: NodeReport, diagnosis: Diagnosis, policy: Policy
 ) -> Outage:

@@ -97,6 +97,20 @@ def test_base_backup_on_the_host_of_a_standby_is_not_taken_for_it(client):
     assert asked(daemon) == []
 
 
+@pytest.mark.parametrize("is_released", [True, False])
+def test_outage_of_a_crash_includes_hanging_commits_unless_they_were_released(is_released):
+    daemon = watching(MANAGED, primary=primary(ONE, member(PG2)))
+    for _ in range(30):
+        if asked(daemon) != [""]:
+            daemon.sees(healthy(sync=ONE, sync_waiters=1), gone(), gone())
+    hangs_since = daemon.machine.memory.outage.hangs_since
+    daemon.answered(SetSynchronous, SynchronousSet(WORDS) if is_released else FAILED)
+
+    daemon.sees(dead(), cut_off(), cut_off())
+
+    assert (daemon.machine.memory.outage.failed_by > hangs_since) is is_released
+
+
 def test_equivalent_setting_is_not_rewritten():
     primary_node = primary("any 1 (pg3, pg2)", member(PG2), member(PG3))
     assert asked(watching(MANAGED, primary=primary_node)) == []
