@@ -58,6 +58,13 @@ def output_of(cluster, *words):
 def wait_until_well(cluster):
     cluster.wait_until_protected()
     cluster.wait_until(lambda: cluster.status()["verdict"]["level"] == "well", 90, "all is well")
+    # The end of a problem is notified only after it has stayed away for a while.
+    cluster.wait_until(lambda: last_notified_level(cluster) == "well", 90, "that was notified")
+
+
+def last_notified_level(cluster):
+    notifications = cluster.monitor.run(["cat", NOTIFIED], check=False).stdout
+    return ["well", *re.findall(r'"kind": "verdict".*?"level": "(\w+)"', notifications)][-1]
 
 
 def is_covered(status):
