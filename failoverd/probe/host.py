@@ -82,7 +82,8 @@ async def find_server(
     host: Host, arguments: Mapping[str, str], timeout_s: float
 ) -> Installation | str:
     """Detect the installation of the server running on a host, or return why that failed."""
-    answer = await host.call("installation", arguments, timeout_s=timeout_s)
+    # An installed program would refuse an outdated socket directory, which could then never change.
+    answer = await host.call("installation", {**arguments, "socket_dir": ""}, timeout_s=timeout_s)
     if not answer.done:
         return answer.field("reason") or answer.run.output or answer.outcome
     keys = ("data_dir", "bin_dir", "socket_dir", "service", "debian_cluster")

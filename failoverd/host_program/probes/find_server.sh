@@ -1,14 +1,19 @@
 # Detect the paths of the server running here, so that they need not be configured. Changes nothing.
 
 # is_postmaster PROCESS: succeed if postmaster.pid in the process's working directory names this
-# process. Reject a server in a container, whose paths are not valid on the host.
+# process. Reject a server in a container, whose paths are not valid on the host. Also reject one whose
+# socket is not the usual one: a private server, or one that has not yet written its status line.
 is_postmaster() {
 	{ read -r name <"$1/comm"; } 2>/dev/null || return 1
 	case $name in postgres | postmaster) ;; *) return 1 ;; esac
 	{
-		{ read -r pid && read -r _ && read -r _ && read -r FOUND_PORT && read -r FOUND_SOCKET; } <"$1/cwd/postmaster.pid"
+		{
+			read -r pid && read -r _ && read -r _ && read -r FOUND_PORT && read -r FOUND_SOCKET &&
+				read -r address && read -r _ && read -r _
+		} <"$1/cwd/postmaster.pid"
 	} 2>/dev/null || return 1
 	[ "$pid" = "${1#/proc/}" ] || return 1
+	[ -n "$address" ] || ! grep -q -s -a unix_socket_group= "$1/cmdline" || return 1
 	FOUND_DATA=$(readlink "$1/cwd" 2>/dev/null) && FOUND_PROGRAM=$(readlink "$1/exe" 2>/dev/null) || return 1
 	# shellcheck disable=SC3013 # as in works_here
 	[ "$FOUND_DATA" -ef "$1/cwd" ]

@@ -6,9 +6,13 @@ import pytest
 import yaml
 
 from failoverd.demo import narration as watched
+from failoverd.demo import postgres
 from failoverd.demo.pair import Fault, inject
+from failoverd.probe.host import find_server
 from tests.cluster.harness.demo_pair import demo_pair
+from tests.cluster.harness.salvage import restricted_host
 from tests.cluster.harness.servers import host_client
+from tests.support.releases import PREVIOUS
 from tests.support.waiting import wait_until
 
 OMITTED_KEYS = ("bin_dir", "data_dir", "socket_dir")
@@ -27,6 +31,29 @@ async def test_discovery_fails_if_no_server_uses_the_configured_port(primary):
     answer = await host_client(primary).call("installation", port="1")
     assert not answer.done
     assert "no server is running on port 1, only on" in answer.field("reason")
+
+
+async def test_server_is_not_discovered_before_it_has_created_its_socket(primary):
+    file = primary.data_dir / "postmaster.pid"
+    complete = file.read_text()
+    file.write_text("".join(complete.splitlines(keepends=True)[:4]) + "\n")
+    answer = await host_client(primary).call("installation")
+    file.write_text(complete)
+    assert answer.field("verdict") == "not_found"
+
+
+async def test_private_server_is_not_discovered(primary):
+    postgres.stop(primary)
+    isolation = "-c listen_addresses= -c unix_socket_group="
+    postgres.pg_ctl(primary, "start", "-l", primary.log, "-o", isolation)
+    assert (await host_client(primary).call("installation")).field("verdict") == "not_found"
+
+
+async def test_wrong_socket_directory_is_corrected_through_the_installed_program(primary):
+    arguments = {**host_client(primary).arguments, "socket_dir": "."}
+    installation = await find_server(restricted_host(primary, PREVIOUS.commit), arguments, 30)
+    assert not isinstance(installation, str), installation
+    assert installation.socket_dir == str(primary.socket_dir)
 
 
 @pytest.mark.long

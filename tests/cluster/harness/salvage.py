@@ -179,9 +179,13 @@ def local(name: str) -> LocalHost:
 
 
 def oldest_program_host(server: Server) -> LocalHost:
-    """Return a host that runs the host program of release 0.1.0 as an SSH forced command."""
+    return restricted_host(server, OLDEST_HOST_PROGRAM)
+
+
+def restricted_host(server: Server, commit: str) -> LocalHost:
+    """Return a host that runs an earlier release's host program as an SSH forced command."""
     file, sshd = server.directory / "failoverd-host", server.directory / "sshd"
-    file.write_bytes(host_program_before(host_client(server).arguments, OLDEST_HOST_PROGRAM))
+    file.write_bytes(host_program_before(host_client(server).arguments, commit))
     sshd.write_text(
         f"#!{sys.executable}\nimport os, shlex, sys\n"
         "os.environ['SSH_ORIGINAL_COMMAND'] = shlex.join(sys.argv[1:])\n"
