@@ -17,7 +17,7 @@ from failoverd.core.facts.values import Epoch, Instant, Now
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.keeper import update_keep_from
 from failoverd.core.reporting.journal_entry import JournalEntry
-from failoverd.core.reporting.step_report import StepReport, report_observation, report_step
+from failoverd.core.reporting.step_report import NOTHING_HAPPENED, StepReport, report_step
 from failoverd.core.state.effect_traits import effect_queue
 from failoverd.core.state.effects import Effect
 from failoverd.core.state.events import ClockSet, DeadlinePassed, Event, Observed, Replied
@@ -267,7 +267,7 @@ class JournaledMachine:
             after = with_view(before, Observed(view, keeper=event.keeper), policy)
             # Otherwise the keeper would fill up with WAL that the standbys have.
             self.machine = after if after.in_procedure else update_keep_from(after, policy)
-            yield StepDone(before, event, self.machine, report_observation(before, self.machine))
+            yield StepDone(before, event, self.machine, NOTHING_HAPPENED)
 
     def _effects_to_start(self, wanted: tuple[Effect, ...]) -> EffectsToStart:
         """Return the requested actions that have not been started yet.

@@ -108,7 +108,13 @@ class MonitoredCluster:
 
     def setup_for(self, section: Cluster, memory: Memory) -> ClusterSetup:
         services = self._services
+        self._installations, self._moved = memory.installations, memory.moved
         return cluster_setup(self.name, section, services.settings, services.shared, memory)
+
+    def _has_outdated_paths(self, memory: Memory) -> bool:
+        """Return whether a probe or another daemon has found paths that the setup lacks."""
+        is_known = memory.installations.items() <= self._installations.items()
+        return not is_known or memory.moved != self._moved
 
     def close(self) -> None:
         """Release what the shared services hold for this cluster. Its journal is kept."""
@@ -167,7 +173,7 @@ class MonitoredCluster:
         """Pass a step on. An error in one kind of output does not keep back the others."""
         name, services, policy = self.name, self._services, self.supervisor.policy
         event, after, report = step.event, step.after, step.report
-        if report.relocates_server:
+        if self._has_outdated_paths(after.memory):
             self.supervisor.reload(self.setup_for(self.section, after.memory))
         has_peers = services.settings.leadership.kind != "none"
         if has_peers and report.dropped_duties is not None:

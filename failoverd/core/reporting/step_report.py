@@ -72,8 +72,6 @@ class StepReport:
     """Whether a copy has found a damaged data file that was not known before."""
     toggles_relaxation: bool = False
     """Whether `failoverd relax` has begun or ended."""
-    relocates_server: bool = False
-    """Whether the directories of a server were found, or have changed."""
     ends_start: bool = False
     """Whether the daemon has finished probing every node after its start."""
     dropped_duties: DroppedDuties | None = None
@@ -113,21 +111,9 @@ def report_step(
         ends_split_brain=bool(before.split_brain) and not after.split_brain,
         finds_damage=finds_new_damage(before, after),
         toggles_relaxation=(before.relaxed is None) != (after.relaxed is None),
-        relocates_server=_relocates_server(before, after),
         ends_start=was_starting and not isinstance(after.state, Starting),
         dropped_duties=_dropped_duties(before, after) if was_starting else None,
     )
-
-
-def report_observation(before: Machine, after: Machine) -> StepReport:
-    """Return the report of a probe that was only recorded, without a decision or an entry."""
-    is_relocated = _relocates_server(before, after)
-    return StepReport(relocates_server=True) if is_relocated else NOTHING_HAPPENED
-
-
-def _relocates_server(before: Machine, after: Machine) -> bool:
-    old, new = before.memory, after.memory
-    return (old.installations, old.moved) != (new.installations, new.moved)
 
 
 def _begun_failover(before: Machine, after: Machine) -> FailoverStart | None:

@@ -40,6 +40,15 @@ def test_next_leader_rearms_dead_man_switch_and_fails_over_with_it(lab):
     cluster.assert_failed_over_without_loss()
 
 
+def test_next_leader_fails_over_with_the_directories_that_the_first_one_detected(lab):
+    cluster = several(lab, postgres=dict.fromkeys(("bin_dir", "data_dir", "socket_dir")))
+    leader = cluster.leader()
+    cluster.daemon_of(leader).kill()
+    cluster.crash()
+    cluster.next_leader_fails_over(leader)
+    cluster.assert_failed_over_without_loss()
+
+
 def test_next_leader_finishes_rejoin(lab):
     cluster = planned(lab)
     leader = cluster.leader()

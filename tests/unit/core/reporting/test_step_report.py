@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import ast
 import logging
-from dataclasses import replace
 from pathlib import Path
 
 import failoverd
 from failoverd.core.reporting.change_table import LogLevel
-from failoverd.core.reporting.step_report import NOTHING_HAPPENED, report_observation, report_step
+from failoverd.core.reporting.step_report import NOTHING_HAPPENED, report_step
 from failoverd.core.state.daemon_restart import restore_machine
 from failoverd.core.state.events import Observed
 from failoverd.core.state.states import Settling
-from tests.support.builders import PAIR, PG1, healthy, streaming, watching
+from tests.support.builders import PAIR, healthy, streaming, watching
 from tests.support.scripted_failover import failover
 
 SOURCE = Path(failoverd.__file__).parent
@@ -52,14 +51,6 @@ def test_uneventful_poll_builds_no_report():
     before, after = daemon.machine, daemon.sees(healthy(), streaming()).machine
     assert report_step(before, Observed(after.view), after, PAIR) is NOTHING_HAPPENED
     assert report_step(before, Observed(after.view), after, PAIR, owed=True).entry is not None
-
-
-def test_moved_server_is_reported_even_without_a_journal():
-    before = watching().machine
-    after = replace(before, memory=replace(before.memory, moved={PG1: "its data directory moved"}))
-    assert report_step(before, Observed(after.view), after, PAIR).relocates_server
-    assert report_observation(before, after).relocates_server
-    assert not report_observation(before, before).relocates_server
 
 
 def test_log_levels_are_those_of_the_logging_module():
