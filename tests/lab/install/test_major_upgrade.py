@@ -366,7 +366,7 @@ def test_setup_continues_after_it_and_the_daemon_are_killed(lab):
     assert_advises_only_setup(outputs)
 
 
-def test_setup_continues_after_a_power_cut_at_every_write(lab):
+def test_setup_continues_after_power_cuts(lab):
     cluster = build(lab, keeper=True)
     add_users_own_lines(cluster)
     upgrade_primary(cluster)
@@ -382,7 +382,12 @@ def test_setup_continues_after_a_power_cut_at_every_write(lab):
             lambda: cluster.status()["state"] != "starting", RECOVERY_S, "the daemon runs"
         )
 
-    cuts = PowerCuts(cluster)
+    # test_power_cut_at_every_step.py cuts at each of these writes, in setup, add and a rebuild.
+    shared = (
+        r"libexec|sudoers|\.ssh|failoverd-(watcher|shutdown)|start-gate|main\.failoverd"
+        r"|pg2 /etc/postgresql/N/main/(?!.*start\.conf)"
+    )
+    cuts = PowerCuts(cluster, sampled=shared)
     status, output = cuts.repeat("setup", "--yes", after_boot=wait_for_primary)
 
     assert status == 0, output

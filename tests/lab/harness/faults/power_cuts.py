@@ -50,6 +50,8 @@ WATCHED = (
 ALWAYS_EMPTY = {"environment", Path(LAID_OUT).name, "failoverd"}
 """Files of the lab. The last is its own file of sudo rules, not the one that setup writes."""
 NEXT_POINT_WITHIN_S = 180
+SAMPLE_STRIDE = 7
+"""This is odd, so that points before and after a rename take turns."""
 
 
 def add_users_own_lines(cluster: InstalledCluster) -> None:
@@ -84,10 +86,15 @@ def assert_settings_are_kept(cluster: InstalledCluster) -> None:
 
 
 class PowerCuts:
-    """Makes `sync` pause on every host, and cuts the power at each point once."""
+    """Makes `sync` pause on every host, and cuts the power at each point once.
 
-    def __init__(self, cluster: InstalledCluster, *, once_per_host: bool = True) -> None:
-        self.cluster, self._once_per_host = cluster, once_per_host
+    Of the points that match the regular expression `sampled`, only a few are cut.
+    """
+
+    def __init__(
+        self, cluster: InstalledCluster, *, once_per_host: bool = True, sampled: str | None = None
+    ) -> None:
+        self.cluster, self._once_per_host, self._sampled = cluster, once_per_host, sampled
         self.points: dict[str, bool] = {}
         """Maps each point that was reached to whether the power was cut there."""
         self._handled: set[Path] = set()
@@ -133,6 +140,8 @@ class PowerCuts:
 
     def _is_selected(self, number: int, point: str) -> bool:
         if not re.search(os.environ.get("EVERY_STEP_POINTS", ""), point):
+            return False
+        if self._sampled and re.search(self._sampled, point) and number % SAMPLE_STRIDE:
             return False
         number -= int(os.environ.get("EVERY_STEP_FROM", "0"))
         stride = int(os.environ.get("EVERY_STEP_STRIDE", "1"))
