@@ -46,6 +46,7 @@ asyncio.run(main())
 """
 SLEEP = "select pg_sleep(600)"
 SLEEPING = f"postgres: pg1: postgres {DATABASE} [local] SELECT"
+ATTEMPTS = 5
 
 
 class Crowd:
@@ -75,18 +76,30 @@ class Crowd:
             assert crowd.stdout is not None
             assert crowd.stdout.readline() == "full\n"
         for _ in range(self._superusers):
-            psql = [f"{BIN_DIR}/psql", "-X", "-h", SOCKET_DIR, "-d", DATABASE]
-            self._running.append(cluster.pg1.spawn([*psql, "-c", SLEEP], user="postgres"))
-        if self._superusers:
-            # The watcher of a protected primary has local sessions too.
-            wait_until(
-                lambda: (
-                    sum(p.command == SLEEPING for p in cluster.pg1.processes("postgres"))
-                    >= self._superusers
-                ),
-                10,
-                "the reserved slots are taken, too",
-            )
+            # A slot can be occupied briefly by a client that is being refused, or for good by
+            # the watcher of a protected primary.
+            if not any(self._take_reserved_slot(cluster.pg1) for _ in range(ATTEMPTS)):
+                break
+
+    def _take_reserved_slot(self, server: Host) -> bool:
+        """Open a sleeping superuser session. Return false if no slot is free."""
+
+        def sleeping() -> int:
+            return sum(process.command == SLEEPING for process in server.processes("postgres"))
+
+        before = sleeping()
+        psql = [f"{BIN_DIR}/psql", "-X", "-h", SOCKET_DIR, "-d", DATABASE, "-c", SLEEP]
+        session = server.spawn(psql, user="postgres")
+        wait_until(
+            lambda: session.poll() is not None or sleeping() > before,
+            10,
+            "a superuser is admitted or refused",
+        )
+        if session.poll() is None:
+            self._running.append(session)
+            return True
+        assert "too many clients" in session.communicate()[0]
+        return False
 
     def end(self, cluster: QuickCluster) -> None:
         # Kill the processes inside the hosts, because killing nsenter would leave them running.
