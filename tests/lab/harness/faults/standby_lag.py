@@ -8,6 +8,7 @@ import signal
 from collections.abc import Iterable
 
 from failoverd.core.facts.values import Lsn
+from tests.lab.harness.hosts.host import Process
 from tests.lab.harness.hosts.server import DATA_DIR, DatabaseHost
 from tests.lab.harness.lab import Lab
 from tests.support.waiting import wait_until
@@ -17,9 +18,27 @@ def hold_back(primary: DatabaseHost, *standbys: DatabaseHost) -> None:
     """Suspend the standbys' WAL senders, so that no further commit leaves the primary."""
     for standby in standbys:
         query = f"select pid from pg_stat_replication where application_name = '{standby.name}'"
-        pid = int(primary.sql(query))
-        by_pid = {process.pid: process for process in primary.processes("postgres")}
-        os.kill(by_pid[pid].outer_pid, signal.SIGSTOP)
+        _suspend_without_a_lock(primary, int(primary.sql(query)))
+
+
+def _suspend_without_a_lock(server: DatabaseHost, pid: int) -> None:
+    """Suspend a WAL sender while it sleeps. With the SyncRep lock it would block every commit."""
+
+    def sender() -> Process:
+        return next(process for process in server.processes("postgres") if process.pid == pid)
+
+    outer_pid = sender().outer_pid
+    waits_for = f"select wait_event_type from pg_stat_activity where pid = {pid}"
+
+    def try_to_suspend() -> bool:
+        os.kill(outer_pid, signal.SIGSTOP)
+        wait_until(lambda: sender().state == "T", 30, "the WAL sender is stopped")
+        if server.sql(waits_for) in ("Activity", "Client"):
+            return True
+        os.kill(outer_pid, signal.SIGCONT)
+        return False
+
+    wait_until(try_to_suspend, 60, "the WAL sender is suspended while it sleeps")
 
 
 TIMEOUTS = ("wal_sender_timeout", "wal_receiver_timeout")
