@@ -247,7 +247,10 @@ def begin(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:
 
 def _is_switchover_refused(s: Stage) -> bool:
     result = s.cluster.monitor.failoverd("switchover", "--yes", "--timeout", "0", check=False)
-    return result.returncode != 0 and "refused" in (result.stdout + result.stderr).lower()
+    output = result.stdout + result.stderr
+    # A daemon that was killed at a routine journal write refuses the connection instead.
+    is_running = s.cluster.daemon.exit_status is None
+    return result.returncode != 0 and is_running and "refused" in output.lower()
 
 
 def wait_for_the_end(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:
