@@ -32,9 +32,12 @@ NEED_IDLE_MACHINE = (
     "test_idle_footprint.py",
     "test_idle_probe.py",
     "test_pgbouncer_clients.py",
+    "test_reboot.py::test_documented_command_reboots_all_hosts_without_a_client_error",
+    "test_shutdown_sequences.py::test_every_host_is_rebooted_in_turn_without_a_command",
     "test_steady_load.py",
     "test_year.py",
 )
+"""Files and single tests that depend on deadlines which a saturated machine misses."""
 TEST_ESTIMATES_S = {
     "test_year.py": 1200,
     "at_every_step": 600,
@@ -69,7 +72,7 @@ def units_of_tests(tests: Mapping[str, str], variable: str = "") -> Iterator[Uni
             group="/".join(file.parent.parts[: 3 if "lab" in file.parts else 2]),
             command=command,
             environment=((variable, "1"),) if variable else (),
-            needs_idle_machine=file.name in NEED_IDLE_MACHINE,
+            needs_idle_machine=any(f"/{name}" in node_id for name in NEED_IDLE_MACHINE),
             xdist_group=xdist_group,
         )
         estimate_s = next(value for key, value in TEST_ESTIMATES_S.items() if key in str(file))

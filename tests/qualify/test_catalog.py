@@ -53,8 +53,11 @@ def test_every_variable_that_tests_read_is_a_variant_or_is_unset():
     assert read - OF_THE_MACHINE == {*catalog.VARIANTS, *catalog.TUNING_VARIABLES}
 
 
-def test_files_that_get_special_treatment_exist():
-    names = {file.name for file in (ROOT / "tests").rglob("*.py")}
+def test_files_and_tests_that_get_special_treatment_exist():
+    names = set()
+    for file in (ROOT / "tests").rglob("*.py"):
+        tests = re.findall(r"^def (test_\w+)", file.read_text(), re.MULTILINE)
+        names |= {file.name, *(f"{file.name}::{test}" for test in tests)}
     estimated = {key for key in catalog.TEST_ESTIMATES_S if key.endswith(".py")}
     assert {*catalog.PREPARATIONS, *catalog.NEED_IDLE_MACHINE, *estimated} - names == set()
     assert all((ROOT / file).exists() for file in catalog.VARIANTS.values())
