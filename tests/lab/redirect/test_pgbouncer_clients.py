@@ -26,14 +26,15 @@ from tests.lab.harness.services.pooler import (
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 
 PAUSE_TIMEOUT_S = 2.0
+LONG_TIMEOUT_S = 5
 PROMOTED = re.compile(r"^(\S+ \S+) UTC .*ready to accept connections", re.MULTILINE)
 
 
-def behind_pgbouncer(lab):
+def behind_pgbouncer(lab, login_retry_s=1, **settings):
     servers = lab.pair(synchronous=False)
-    pooler = Pooler(lab)
+    pooler = Pooler(lab, login_retry_s=login_retry_s)
     pooler.start()
-    cluster = planned(lab, servers=servers, rate=20, redirect=[target(lab)])
+    cluster = planned(lab, servers=servers, rate=20, redirect=[target(lab, **settings)])
     cluster.wait_until(lambda: all_lead_to(lab, "pg1"), 45, "PgBouncer points at pg1")
     cluster.ledger.stop()
     return cluster, pooler
@@ -77,8 +78,10 @@ def test_open_transaction_fails_no_other_client_of_a_switchover(lab):
 
 
 @pytest.mark.parametrize("fault", ["crash", "lost host"])
-def test_clients_write_within_half_a_second_of_the_promotion(lab, fault):
-    cluster, pooler = behind_pgbouncer(lab)
+def test_clients_wait_for_neither_pause_nor_login_retry_after_a_promotion(lab, fault):
+    cluster, pooler = behind_pgbouncer(
+        lab, login_retry_s=LONG_TIMEOUT_S, pause_timeout=f"{LONG_TIMEOUT_S}s"
+    )
     session = open_transaction(lab, cluster.pg1)
     with PooledClients(lab) as clients:
         if fault == "lost host":
@@ -89,4 +92,4 @@ def test_clients_write_within_half_a_second_of_the_promotion(lab, fault):
     (stamp,) = PROMOTED.findall(cluster.pg2.server_log_text)
     delay_s = clients.times(cluster.pg2)[0] - datetime.fromisoformat(f"{stamp}+00:00").timestamp()
     sys.stdout.write(f"{fault}: first commit {delay_s:.2f} s after the promotion\n")
-    assert delay_s < 0.5
+    assert delay_s < LONG_TIMEOUT_S / 2

@@ -36,7 +36,7 @@ auth_type = plain
 auth_file = {directory}/users
 admin_users = {admin}
 pool_mode = {mode}
-server_login_retry = 1
+server_login_retry = {login_retry_s}
 logfile = {directory}/log
 pidfile = {directory}/pid
 """
@@ -47,7 +47,12 @@ class Pooler(Host):
     """A PgBouncer that starts with no databases. failoverd writes its databases file over SSH."""
 
     def __init__(
-        self, lab: Lab, *, mode: str = "transaction", monitor: Monitor | None = None
+        self,
+        lab: Lab,
+        *,
+        mode: str = "transaction",
+        monitor: Monitor | None = None,
+        login_retry_s: int = 1,
     ) -> None:
         self.folder, self.ssh = lab.directory / "pooler-files", lab.directory / "pooler-ssh"
         self.home = lab.directory / "pooler-home"
@@ -58,7 +63,9 @@ class Pooler(Host):
         super().__init__("pooler", ADDRESS, lab.directory / "pooler", writable=writable)
         lab.keep(self)
         lab.network.connect(self)
-        settings = SETTINGS.format(directory=DIRECTORY, port=PORT, admin=ADMIN, mode=mode)
+        settings = SETTINGS.format(
+            directory=DIRECTORY, port=PORT, admin=ADMIN, mode=mode, login_retry_s=login_retry_s
+        )
         for name, text in (("settings", settings), ("users", USERS), ("databases.ini", "")):
             (self.folder / name).write_text(text)
             give_to_postgres(self.folder / name)
