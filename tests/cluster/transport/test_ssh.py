@@ -726,6 +726,7 @@ async def test_slow_login_continues_after_a_call_times_out(keys, connect):
         second = await host.call("reach", REACH, timeout_s=20)
         # The login succeeded, but this server does not run the host program.
         assert (second.outcome, second.exit_status) == (Outcome.LOST, 0)
+        await host.close()  # Since Python 3.12, a listener waits for its connections to close.
 
 
 async def test_call_that_spent_its_time_on_the_login_leaves_the_connection_open(
