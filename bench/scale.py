@@ -401,7 +401,7 @@ class Cost:
         ms = 1000 * calm.core / calm.rounds_a_second
         begun = "not all" if self.begun_s is None else f"{self.begun_s:.1f}"
         return (
-            f"| {self.load} | {calm.core:.2f} | {ms:.2f} | {calm.rounds_a_second:.0f} |"
+            f"| {self.load} | {calm.core:.3f} | {ms:.2f} | {calm.rounds_a_second:.0f} |"
             f" {calm.late:.1%} | {calm.most_s:g} | {beside} | {self.scrape_s:.2f} |"
             f" {self.rss_mb:.0f} | {self.descriptors} | {begun} |"
         )

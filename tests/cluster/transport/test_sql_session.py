@@ -15,7 +15,7 @@ from failoverd.transport.postgres import SETTINGS, SqlAddress, SqlAnswer, connec
 from tests.cluster.harness import servers
 from tests.cluster.harness.pooler import PROGRAM, pgbouncer
 from tests.cluster.harness.servers import monotonic
-from tests.support.waiting import wait_until
+from tests.support.waiting import NotYetError, wait_until
 
 LATIN_1 = "de_DE.ISO-8859-1"
 
@@ -37,6 +37,16 @@ async def refused(port: int, user: str) -> Look:
     probe, session = await connect(address(port, user), monotonic, 5)
     assert session is None
     return probe
+
+
+def wait_for_setting(server, name: str, value: str) -> None:
+    def is_applied() -> bool:
+        try:
+            return postgres.sql(server, f"show {name}").startswith(value)
+        except postgres.PostgresFailed as error:  # A short statement_timeout can cancel SHOW.
+            raise NotYetError(str(error)) from None
+
+    wait_until(is_applied, 10, name)
 
 
 async def test_user_defined_function_is_never_called(primary):
@@ -66,7 +76,7 @@ async def test_server_wide_settings_do_not_break_the_status_query(primary, stand
     for server in (primary, standby):
         postgres.sql(server, f"alter system set {setting}; select pg_reload_conf();")
         name, _, value = setting.partition(" = ")
-        wait_until(lambda: postgres.sql(server, f"show {name}").strip().startswith(value), 10, name)  # noqa: B023
+        wait_for_setting(server, name, value)
         answer = await query_once(server.port)
         assert answer.ok, answer.look
 
