@@ -47,6 +47,10 @@ def move_on(primary, standby):
     """Complete two segments, and let the standby remove all WAL that it does not retain."""
     for _ in range(2):
         postgres.sql(primary, "select pg_logical_emit_message(false, 't', ''), pg_switch_wal();")
+    # The standby has no slot, so the checkpoint would remove any WAL that it has yet to receive.
+    switched = postgres.sql(primary, "select pg_current_wal_lsn();")
+    received = f"select pg_last_wal_receive_lsn() >= '{switched}';"
+    servers.wait_until(lambda: postgres.sql(standby, received) == "t", "it is received")
     end = postgres.sql(primary, "checkpoint; select pg_current_wal_lsn();").split()[-1]
     replayed = f"select pg_last_wal_replay_lsn() >= '{end}';"
     servers.wait_until(lambda: postgres.sql(standby, replayed) == "t", "it is replayed")
