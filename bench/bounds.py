@@ -1,8 +1,8 @@
 """The figures that are settled at their measured values, and when a run has regressed from them.
 
 Each figure is judged beside a baseline from the same run, because machines differ in speed. The
-values are copies of those in docs/performance.md. They are not read from that page, since every
-run rewrites it, and a series of small regressions would then pass.
+values do not follow docs/performance.md, since every run rewrites that page, and a series of small
+regressions would then pass.
 """
 
 from __future__ import annotations
