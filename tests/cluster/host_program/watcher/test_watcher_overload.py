@@ -9,8 +9,16 @@ from pathlib import Path
 import pytest
 
 from failoverd.demo import postgres
+from failoverd.effects.lease_session import read_watcher
 from tests.cluster.harness import servers
-from tests.cluster.harness.lease import DAEMON_ROLE, markers, renew_over_sql, session_of, uptime_cs
+from tests.cluster.harness.lease import (
+    DAEMON_ROLE,
+    LIMIT_S,
+    markers,
+    renew_over_sql,
+    session_of,
+    uptime_cs,
+)
 from tests.cluster.harness.servers import wait_until
 
 pytestmark = pytest.mark.long
@@ -41,6 +49,16 @@ async def arm(primary, *peers, ttl):
     answer = arming.result()
     wait_until(lambda: primary.watcher().renewed == sent_cs, "the last renewal is seen")
     return answer
+
+
+async def wait_for_newer_report(primary, session):
+    """Wait until a renewal over SQL would be later than the last one, and so not be ignored."""
+    async with asyncio.timeout(LIMIT_S):
+        while True:
+            _, report = await read_watcher(session, LIMIT_S)
+            if report is not None and report.uptime_cs > primary.watcher().renewed + 10:
+                return
+            await asyncio.sleep(0.05)
 
 
 @contextlib.contextmanager
@@ -130,6 +148,7 @@ async def test_session_that_the_daemon_opened_during_the_stall_is_continued(prim
     pid = postgres.postmaster_pid(primary.server)
     async with session_of(primary.server, DAEMON_ROLE) as session:
         await arm(primary, standby, ttl="6000")
+        await wait_for_newer_report(primary, session)
         with stalled(primary, lambda watcher: watcher.beat + 400):
             postgres.stop(standby)
             report = await renew_over_sql(session)
