@@ -60,18 +60,12 @@ class Crowd:
 
     def begin(self, cluster: QuickCluster) -> None:
         where = [cluster.pg1.address, APPLICATION_ROLE, APPLICATION_PASSWORD, DATABASE]
-        argv = cluster.lab.app.argv(
-            [str(python_tree.PYTHON), "-c", self._program, *where, *self._words], UNPRIVILEGED
+        crowd = cluster.lab.app.spawn(
+            [python_tree.PYTHON, "-c", self._program, *where, *self._words],
+            user=UNPRIVILEGED,
+            env=python_tree.ENVIRONMENT,
         )
-        crowd = subprocess.Popen(
-            argv,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            env={**cluster.lab.app.environment(UNPRIVILEGED), **python_tree.ENVIRONMENT},
-            cwd="/",
-        )
-        self._running.append(crowd)
+        self._running = [crowd]
         if self._program is GREEDY:
             assert crowd.stdout is not None
             assert crowd.stdout.readline() == "full\n"

@@ -33,6 +33,7 @@ class SlowLink:
             [*enter, *relay],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=dict(ENVIRONMENT), cwd="/",
         )  # fmt: skip
+        cluster.pg1.end_on_stop(self._relay)
         assert self._relay.stdout is not None
         assert self._relay.stdout.readline() == b"ready\n"
         rules = [f"add table ip {TABLE}"]

@@ -197,6 +197,15 @@ def test_server_exits_after_postmaster_is_killed_and_can_restart(lab):
     assert pg1.sql("select id from ledger") == "1"
 
 
+def test_stopping_the_lab_collects_programs_that_were_left_running(lab):
+    program = lab.app.spawn(["sleep", "600"])
+    program.stdin.write("unread")
+    lab.stop()
+    assert program.returncode is not None
+    assert program.stdin.closed
+    assert program.stdout.closed
+
+
 def test_clean_stop_is_recorded_in_control_file(lab):
     pg1 = lab.database_host("pg1", "192.0.2.11")
     pg1.initdb_primary()

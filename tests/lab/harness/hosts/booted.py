@@ -188,6 +188,7 @@ class BootedHost(Host):
 
     def stop(self) -> None:
         self._kill_container()
+        self._reap_spawned()
         if self._cleaner.returncode is None:
             self._cleaner.communicate()
 

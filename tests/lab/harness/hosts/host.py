@@ -17,7 +17,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
 
 from tests.lab.harness.machine import ENVIRONMENT, PROGRAMS, Argument, run
 from tests.support.waiting import wait_until
@@ -64,6 +64,7 @@ class Host:
         self.address = address
         self.directory = directory
         self._tree = tree
+        self._spawned: list[subprocess.Popen[Any]] = []
         (directory / "root").mkdir(parents=True)
         self._enter_as(self._boot(read_only, writable or {}))
 
@@ -119,17 +120,35 @@ class Host:
         argv = self.argv(command, user)
         return run(argv, input=input, check=check, timeout_s=timeout_s, env=environment)
 
-    def spawn(self, command: Sequence[Argument], *, user: str = "root") -> subprocess.Popen[str]:
+    def spawn(
+        self,
+        command: Sequence[Argument],
+        *,
+        user: str = "root",
+        env: Mapping[str, str] | None = None,
+    ) -> subprocess.Popen[str]:
         """Start a background program with piped standard streams. It ends when the host stops."""
-        return subprocess.Popen(
+        process = subprocess.Popen(
             self.argv(command, user),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            env=self.environment(user),
+            env={**self.environment(user), **(env or {})},
             cwd="/",
         )
+        self.end_on_stop(process)
+        return process
+
+    def end_on_stop(self, process: subprocess.Popen[Any]) -> None:
+        """End the process and close its pipes when the host stops."""
+        self._spawned.append(process)
+
+    def _reap_spawned(self) -> None:
+        """Collect the programs that a failed test left, whose warnings would fail a later test."""
+        while self._spawned:
+            with contextlib.suppress(BrokenPipeError), self._spawned.pop() as process:
+                process.kill()
 
     def run_in_network(self, command: Sequence[Argument], *, input: str | None = None) -> str:  # noqa: A002
         """Run one of the machine's programs in the host's network namespace only."""
@@ -193,6 +212,7 @@ class Host:
     def stop(self) -> None:
         """End every process of the host and free what it held. May be called twice."""
         stop_init(self._init)
+        self._reap_spawned()
         shutil.rmtree(self.directory / "root", ignore_errors=True)
 
     def __enter__(self) -> Self:
