@@ -43,6 +43,8 @@ class Pairs:
         cluster.wait_until(
             lambda: cluster.status().get("diagnosis") == "healthy", 60, "the primary is well again"
         )
+        # A failover would work before the standby reconnects, but the next condition may need it.
+        cluster.pg2.wait_until_streaming()
         lab.monitor.wait_for_state("watching", 30)
         lab.monitor.wait_until(lambda: would_work(lab), 60, "a failover would work again")
         cluster.ledger.wait_for(5, 30)
