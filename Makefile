@@ -248,8 +248,8 @@ bench-routes: ## outages through HAProxy, PgBouncer and a virtual IP; updates do
 bench-salvage: ## measure WAL salvage time by standby lag; updates docs/performance.md (root)
 bench-switchover: ## measure the write outage of a switchover; updates docs/performance.md (root)
 
-bench-unattended: .venv/ready ## measure the 13 unattended scenarios and a reboot, against Patroni; updates docs/performance.md (root; LABS=4)
-	$(BIN)/python -m bench.unattended --trials $(or $(TRIALS),5) --labs $(or $(LABS),4) --write $(PAGE)
+bench-unattended: .venv/ready ## measure the 13 unattended scenarios and a reboot, against Patroni; updates docs/performance.md (root; LABS=3)
+	$(BIN)/python -m bench.unattended --trials $(or $(TRIALS),5) --labs $(or $(LABS),3) --write $(PAGE)
 	$(MAKE) bench-reboot
 
 bench-sites: .venv/ready ## measure what a remote standby adds to a local failover; updates docs/performance.md (root)

@@ -1,6 +1,6 @@
 """Measures outages and lost commits in the unattended scenarios, for failoverd and Patroni.
 
-    python -m bench.unattended [--trials 5] [--labs 4] [--scenarios 1,4] [--write FILE]
+    python -m bench.unattended [--trials 5] [--labs 3] [--scenarios 1,4] [--write FILE]
     python -m bench.unattended --keeper
 
 Several labs run at once because they mostly wait, but only one is being built at any time, since
@@ -188,7 +188,7 @@ def main() -> int:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--trials", type=int, default=5)
-    parser.add_argument("--labs", type=int, default=4, help="how many trials run at once")
+    parser.add_argument("--labs", type=int, default=3, help="how many trials run at once")
     parser.add_argument("--scenarios", help="numbers, separated by commas; default: all")
     parser.add_argument("--without-patroni", action="store_true")
     parser.add_argument("--keeper", action="store_true", help="use `setup --keeper`")
