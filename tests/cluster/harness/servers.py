@@ -128,7 +128,7 @@ def start(server: Server, *, timeout_s: int = 30) -> None:
 
 
 def _unreaped(server: Server) -> bool:
-    """Return whether a lock file names a zombie postmaster, which PostgreSQL treats as alive.
+    """Return whether a lock file names a dead postmaster that PostgreSQL treats as alive.
 
     Some init processes are slow to reap. CreateLockFile in src/backend/utils/init/miscinit.c checks
     with kill(pid, 0).
@@ -137,10 +137,19 @@ def _unreaped(server: Server) -> bool:
     for lock in locks:
         try:
             pid = int(lock.read_text().split("\n", 1)[0])
-            if state_letter(pid) in "ZX":
+            if state_letter(pid) in "ZX" or _is_exiting(pid):
                 return True
         except (OSError, ValueError, IndexError):
             continue
+    return False
+
+
+def _is_exiting(pid: int) -> bool:
+    """Return whether a process has lost its working directory, as it does before it is a zombie."""
+    try:
+        Path(f"/proc/{pid}/cwd").readlink()
+    except FileNotFoundError:
+        return True
     return False
 
 
