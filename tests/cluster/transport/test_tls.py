@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -17,6 +18,7 @@ from tests.cluster.harness.servers import chown_to_server_user, monotonic, wait_
 from tests.support.certificates import issue, written
 from tests.support.config_errors import told
 from tests.support.config_files import SHORT, write
+from tests.support.waiting import until
 
 AUTHORITY, OTHER_AUTHORITY = issue("authority"), issue("other")
 
@@ -71,10 +73,17 @@ def address_of(server, tmp_path, sql):
     return nodes_of("main", cluster)["pg1"].address
 
 
+def descriptors():
+    return len(list(Path("/proc/self/fd").iterdir()))
+
+
 async def outcome_of(address, like=None):
+    before = descriptors()
     look, session = await connect(address, monotonic, 10.0, like)
     if session is not None:
         await session.close()
+    # A rejected TLS connection closes in the background, so the event loop must not end yet.
+    await until(lambda: descriptors() <= before, "the connection's socket is closed")
     return look.outcome
 
 
