@@ -272,7 +272,7 @@ NETWORK: tuple[Condition, ...] = (
         "healthy",
         CUT_SESSIONS.begin,
         CUT_SESSIONS.end,
-        also=frozenset({"partitioned"}),
+        also=frozenset({"partitioned", "unwritable"}),  # A reset can also hit the test write.
         note="`partitioned` if both probes of one poll are hit",
     ),
     Condition(

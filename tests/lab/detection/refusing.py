@@ -277,7 +277,8 @@ REFUSING = (
         "healthy",
         SESSIONS_ENDED.begin,
         SESSIONS_ENDED.end,
-        also=frozenset({"busy", "unclear"}),
+        # By chance, both probes of one poll are hit, or the test write is.
+        also=frozenset({"busy", "unclear", "partitioned", "unwritable"}),
     ),
     Condition(
         "idle sessions are ended after 0.1 s",
