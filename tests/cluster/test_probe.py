@@ -22,6 +22,7 @@ from failoverd.transport.local import LocalHost
 from failoverd.transport.postgres import SqlAddress, connect
 from tests.cluster.harness import servers
 from tests.cluster.harness.nodes import node
+from tests.support.descriptors import open_descriptors
 from tests.support.waiting import until, wait_until
 
 pytestmark = pytest.mark.long
@@ -55,7 +56,7 @@ async def poll(node_probe: NodeProbe, **overrides):
 
 def descriptors() -> int:
     gc.collect()
-    return len(list(Path("/proc/self/fd").iterdir()))
+    return open_descriptors()
 
 
 async def test_poll_reports_the_state_of_primary_and_standby(pair):

@@ -16,6 +16,7 @@ from failoverd.host_program.program import program
 from failoverd.transport.local import LocalHost
 from tests.cluster.harness import servers
 from tests.cluster.harness.servers import host_client
+from tests.support.descriptors import open_descriptors
 from tests.support.waiting import until
 
 SHELLS = [shell for shell in ("dash", "bash", "busybox") if shutil.which(shell)]
@@ -87,10 +88,6 @@ def hanging_binaries(work_dir):
 def pid_of(file):
     servers.wait_until(lambda: file.exists() and file.read_text().endswith("\n"), "its pid")
     return int(file.read_text())
-
-
-def open_descriptors():
-    return len(list(Path("/proc/self/fd").iterdir()))
 
 
 def session_of(pid):

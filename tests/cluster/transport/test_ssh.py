@@ -30,6 +30,7 @@ from failoverd.transport.host import Priority
 from failoverd.transport.host_streams import read_stream
 from failoverd.transport.ssh import SshAddress, SshHost
 from tests.cluster.harness import servers
+from tests.support.descriptors import open_descriptors
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long
@@ -189,10 +190,6 @@ async def connect():
 
 def other_tasks():
     return asyncio.all_tasks() - {asyncio.current_task()}
-
-
-def open_descriptors() -> int:
-    return len(list(Path("/proc/self/fd").iterdir()))
 
 
 def data_directory(directory: Path) -> dict[str, str]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import subprocess
-from pathlib import Path
 
 import pytest
 
@@ -18,6 +17,7 @@ from tests.cluster.harness.servers import chown_to_server_user, monotonic, wait_
 from tests.support.certificates import issue, written
 from tests.support.config_errors import told
 from tests.support.config_files import SHORT, write
+from tests.support.descriptors import open_descriptors
 from tests.support.waiting import until
 
 AUTHORITY, OTHER_AUTHORITY = issue("authority"), issue("other")
@@ -73,17 +73,13 @@ def address_of(server, tmp_path, sql):
     return nodes_of("main", cluster)["pg1"].address
 
 
-def descriptors():
-    return len(list(Path("/proc/self/fd").iterdir()))
-
-
 async def outcome_of(address, like=None):
-    before = descriptors()
+    before = open_descriptors()
     look, session = await connect(address, monotonic, 10.0, like)
     if session is not None:
         await session.close()
     # A rejected TLS connection closes in the background, so the event loop must not end yet.
-    await until(lambda: descriptors() <= before, "the connection's socket is closed")
+    await until(lambda: open_descriptors() <= before, "the connection's socket is closed")
     return look.outcome
 
 
