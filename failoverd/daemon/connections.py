@@ -32,6 +32,7 @@ from failoverd.effects.redirect.readers import (
 from failoverd.effects.redirect.virtual_ip import VirtualIp
 from failoverd.host_program.program import installed
 from failoverd.transport.addresses import NodeAddresses
+from failoverd.transport.budget import budget_of
 from failoverd.transport.host import Host
 from failoverd.transport.local import LocalHost
 from failoverd.transport.postgres import SqlAddress
@@ -97,6 +98,7 @@ def _node(
         sslcert=sql.sslcert,
         sslkey=sql.sslkey,
         login=sql_login(settings.host, postgres.port, sql),
+        budget=budget_of(settings.host, postgres.port),
     )
     return Node(
         name=name,

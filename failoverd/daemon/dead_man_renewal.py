@@ -39,6 +39,7 @@ from failoverd.effects import lease_session
 from failoverd.effects.attempt import failure_text
 from failoverd.effects.context import ACT_LIFETIME_S, Node, host_clock_reading
 from failoverd.effects.dead_man import centiseconds
+from failoverd.transport.budget import Lane, Purpose
 from failoverd.transport.host import HostAnswer, HostExit
 from failoverd.transport.postgres import SqlSession, connect
 
@@ -52,6 +53,9 @@ HOLD_EVERY_S = 5.0
 
 FRESH_S = 1.5
 """How old an acknowledgment over SQL, or a reading of the host's clock, may be to be used."""
+
+SLOW_SQL_S = 5.0
+"""How long a slow server may take to show its watcher before renewals are sent over SSH too."""
 
 
 class RenewalResult(enum.StrEnum):
@@ -77,6 +81,7 @@ class DeadManRenewal:
         self.renewals = Renewals()
         self._session: tuple[Node, SqlSession] | None = None
         self._sql_acknowledged_at = Instant(-FRESH_S)
+        self._watcher_seen_at = Instant(-math.inf)
         self._clock: tuple[Node, HostClockReading] | None = None
         self._failed_at: Instant | None = None
         """When the first renewal since the last acknowledgment went unanswered."""
@@ -148,6 +153,8 @@ class DeadManRenewal:
             return
         asked_at = clock.boottime()
         has_answered, report = await lease_session.read_watcher(session, RENEW_LIMIT_S)
+        if report is not None:
+            self._watcher_seen_at = clock.boottime()
         if report is not None and self._note_request(node, clock.boottime()):
             await lease_session.renew(session, arming.epoch, report, RENEW_LIMIT_S)
         if report is None or report.is_stalled or report.name not in arming.names:
@@ -162,7 +169,9 @@ class DeadManRenewal:
     async def _open_session(self, node: Node) -> SqlSession | None:
         if self._session is None or self._session[0] is not node or not self._session[1].usable:
             self._close_session()
-            _, session = await connect(node.address, clock.monotonic, RENEW_LIMIT_S)
+            _, session = await connect(
+                node.address, clock.monotonic, RENEW_LIMIT_S, purpose=Purpose.PROBE
+            )
             self._session = None if session is None else (node, session)
         return None if self._session is None else self._session[1]
 
@@ -173,6 +182,8 @@ class DeadManRenewal:
 
     async def _renew_over_ssh(self, arming: Arming, node: Node) -> None:
         if arming.lease and clock.boottime() - self._sql_acknowledged_at < FRESH_S:
+            return
+        if arming.lease and (self._is_sql_merely_slow(node) or self._is_ssh_too_slow(node)):
             return
         answer = None if self._reading(node) else await self._call(node, "dead_man_status", {})
         reading = self._reading(node)
@@ -195,6 +206,17 @@ class DeadManRenewal:
             self._failed_at = self._failed_at or clock.monotonic()
             if report.writable and report.began_at > self._failed_at:
                 self._note_unwatched(arming, clock.boottime())
+
+    def _is_sql_merely_slow(self, node: Node) -> bool:
+        """Return whether a slow server still shows its watcher. SSH would be slower still."""
+        is_slow = node.host.budget.is_overdue or node.address.budget.pace.is_slow(clock.monotonic())
+        is_open = self._session is not None and self._session[1].is_delivered
+        return is_slow and is_open and clock.boottime() - self._watcher_seen_at < SLOW_SQL_S
+
+    def _is_ssh_too_slow(self, node: Node) -> bool:
+        """Return whether the last call outlasted any renewal, so that another only adds load."""
+        is_open = self._session is not None and self._session[1].is_delivered
+        return is_open and node.host.budget.was_late(Lane.LEASE, clock.monotonic())
 
     async def _hold_through_witnesses(self, arming: Arming, _: Node) -> None:
         if self._held_at == math.inf:
@@ -219,7 +241,9 @@ class DeadManRenewal:
     async def _ask(self, node: Node, verb: str, arguments: dict[str, str]) -> HostAnswer:
         identifier = self._watched.machine.memory.system_identifier or ""
         arguments = {**node.arguments, "system_identifier": identifier, **arguments}
-        return await node.host.call(verb, arguments, timeout_s=RENEW_LIMIT_S)
+        return await node.host.call_in_turn(
+            verb, arguments, timeout_s=RENEW_LIMIT_S, lane=Lane.LEASE
+        )
 
     async def _call(self, node: Node, verb: str, arguments: dict[str, str]) -> HostAnswer:
         asked_at = clock.boottime()

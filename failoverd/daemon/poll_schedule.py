@@ -3,6 +3,9 @@
 An SQL probe costs a fraction of a millisecond and runs in every poll. A host probe or a readiness
 probe costs a login, so their total rate across all clusters is capped: the more nodes there are,
 the less often each host is probed. A node that may have failed gets a full probe immediately.
+
+Slow answers lower the rate of every probe that starts a process, and a primary that is merely slow
+does not count as failing (rule 35).
 """
 
 from __future__ import annotations
@@ -17,10 +20,10 @@ from dataclasses import dataclass, field
 from failoverd import clock
 from failoverd.clock import monotonic
 from failoverd.config.models import Configuration
-from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, FailsOver
+from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, FailsOver, is_slow_but_alive
 from failoverd.core.diagnosis.starting_standby import is_starting
 from failoverd.core.diagnosis.stranded import is_stalled
-from failoverd.core.facts.cluster import Cause, Outcome
+from failoverd.core.facts.cluster import SPOKE, Cause, Outcome
 from failoverd.core.facts.values import Instant, NodeName
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.rolling_restart import needs_boot_id
@@ -30,6 +33,8 @@ from failoverd.core.state.states import Fencing, Paused, Preparation, State, Sus
 from failoverd.core.transitions import TWO_LOOKS_APART_S
 from failoverd.daemon.disk_space import DiskSpace
 from failoverd.probe.node import Attention
+from failoverd.transport.budget import LEAST_REST_PER_CALL, HostBudget
+from failoverd.transport.pace import Pace
 from failoverd.transport.ssh import SshConnectionPool
 
 HOST_LOOK_EVERY_S = 10.0
@@ -120,8 +125,11 @@ class PollBudget:
 class PollSchedule:
     """Tracks which probes are due in one node's next poll."""
 
-    def __init__(self, budget: PollBudget) -> None:
-        self._budget = budget
+    def __init__(
+        self, budget: PollBudget, pace: Pace | None = None, host: HostBudget | None = None
+    ) -> None:
+        """Set up the schedule with the pace of the node's server, and the budget of its host."""
+        self._budget, self._pace, self._host = budget, pace or Pace(), host or HostBudget()
         self._host_at = self._fresh_at = self._wrote_at = Instant(-math.inf)
         self._may_retry_host = False
         """Whether a failed host probe is repeated once, because the host may be back."""
@@ -137,10 +145,16 @@ class PollSchedule:
         *,
         doubt: bool,
         primary_address: tuple[str, int] | None,
+        is_session_open: bool = False,
     ) -> Attention:
-        """Return the probes to run in the poll that starts now."""
+        """Return the probes to run in the poll that starts now.
+
+        `is_session_open` is whether the persistent session on the primary is.
+        """
         primary = machine.memory.primary
         calm = is_calm(machine.state)
+        if primary is not None and _is_primary_merely_slow(machine):
+            calm, doubt = True, False
         soon = now + BEATS_APART_S  # Allow for the previous poll having started late.
         report = machine.view.report(name)
         routine_s = self._budget.host_look_every_s
@@ -151,8 +165,9 @@ class PollSchedule:
         if report.host.look.outcome is Outcome.NOT_TRIED:
             routine_host_s = min(routine_s, UNSEEN_HOST_EVERY_S)
         else:
-            routine_host_s = routine_s
-        due = (
+            routine_host_s = max(self._pace.interval_s(routine_s, now), self._host.rest_s)
+        is_rested = soon - self._host_at >= LEAST_REST_PER_CALL * self._host.probe_s
+        due = is_rested and (
             soon - self._host_at >= routine_host_s
             or name not in machine.memory.calibrations
             or _is_fenced_but_streaming(machine, name)
@@ -163,9 +178,11 @@ class PollSchedule:
         )
         host = not calm or (due and self._budget.may_look(now))
         in_doubt, is_primary = doubt or not calm, name == primary
-        write_every_s = 0.0 if in_doubt else policy.write_check_interval_s
+        write_every_s = self._pace.interval_s(policy.write_check_interval_s, now)
+        if in_doubt or report.write.outcome is Outcome.TIMED_OUT:
+            write_every_s = 0.0
         write = policy.write_check and is_primary and soon - self._wrote_at >= write_every_s
-        fresh_every_s = policy.fresh_interval_s
+        fresh_every_s = self._pace.interval_s(policy.fresh_interval_s, now)
         if not is_primary:  # A new connection costs ten times as much as a query on the open one.
             fresh_every_s = max(fresh_every_s, routine_s)
         elif not all(report.heard for report in machine.view.daemons.values()):
@@ -182,7 +199,9 @@ class PollSchedule:
             host=host,
             fresh=fresh,
             write_check=write,
-            primary_address=primary_address,
+            primary_address=primary_address
+            if in_doubt and _tries_primary(machine, name, is_session_open)
+            else None,
             timeout_s=policy.timeout_s,
             commits_may_wait=is_primary
             and bool(policy.synchronous_managed or machine.memory.promise),
@@ -190,6 +209,32 @@ class PollSchedule:
             explains_stall=host and _needs_stall_explained(machine, name),
             explains_failed_start=name in machine.restarts and machine.restarts[name].has_failed,
         )
+
+
+def _is_primary_merely_slow(machine: Machine) -> bool:
+    """Return whether the primary is suspected only for timeouts, and shows signs of life."""
+    report = machine.primary_report
+    has_failed = not report.serves or report.write.outcome is Outcome.TIMED_OUT
+    is_undecided = isinstance(machine.state, (Watching, Paused, Suspect))
+    return is_undecided and has_failed and is_slow_but_alive(report, machine.memory)
+
+
+def _tries_primary(machine: Machine, name: NodeName, is_session_open: bool) -> bool:  # noqa: FBT001
+    """Return whether this standby's host tries to reach the primary.
+
+    Each attempt may leave a login there. All hosts are needed only if the network may be at fault,
+    which it is not while our session works, or while the primary's own host gets no answer either.
+    """
+    if machine.memory.primary is None:
+        return False
+    primary = machine.primary_report
+    is_stalled_there = (
+        primary.host_answers and primary.host.local_socket.outcome is Outcome.TIMED_OUT
+    )
+    if not (is_stalled_there or (is_session_open and primary.held.outcome in SPOKE)):
+        return True
+    able = (report.name for report in machine.view.others(primary.name) if report.host.look.ok)
+    return next(able, name) == name
 
 
 def _needs_stall_explained(machine: Machine, name: NodeName) -> bool:

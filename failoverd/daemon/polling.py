@@ -170,7 +170,8 @@ class Polling:
                 is_left_out=node.is_left_out,
                 passfile_arguments=functools.partial(passfile_arguments, node),
             )
-            self._watches[name] = _NodePolling(probe, PollSchedule(self._shared.pace))
+            schedule = PollSchedule(self._shared.pace, node.address.budget.pace, node.host.budget)
+            self._watches[name] = _NodePolling(probe, schedule)
         return [group.create_task(self._watch(name)) for name in self._watches]
 
     async def close(self) -> None:
@@ -250,6 +251,7 @@ class Polling:
             attention = watch.schedule.attention(
                 name, now, machine, policy, doubt=self._doubt,
                 primary_address=None if node is None else (node.address.host, node.address.port),
+                is_session_open=primary is not None and self.held(primary) is not None,
             )  # fmt: skip
             self._in_flight.add(name)
             with lag:

@@ -55,6 +55,8 @@ It makes a burst of changes cause only one round.
 """
 MAX_REPEATS = 3
 """How often an outdated round is repeated. A rejoin changes the cluster several times."""
+POSTPONED_S = 1800.0
+"""How long the probes of a slow node may be put off, as long as their last results apply."""
 PAUSED_S = 1.0
 AGAIN_S = 0.2
 SUSPICION_S = 5.0
@@ -112,6 +114,8 @@ class ReadinessMonitor:
         self._comparisons = ComparisonUpdater(self._findings, self._nodes)
         self._rungs_at = Instant(-math.inf)
         self._rehearsed_at: dict[NodeName, Instant] = {}
+        self._probed: dict[NodeName, tuple[Instant, object]] = {}
+        """When each node was last probed, and the value of `basis_of` then."""
         self._requested_run: asyncio.Task[None] | None = None
         self._raised_at: dict[tuple[str, str], Instant] = {}
         """Since when each check has degraded the verdict, by its name and node."""
@@ -264,6 +268,7 @@ class ReadinessMonitor:
             self._nodes, self._findings = self._watched.nodes, ReadinessFindings()
             self._comparisons = ComparisonUpdater(self._findings, self._nodes)
             self._rehearsed_at.clear()
+            self._probed.clear()
             self._judged = Situation()
 
     def _take_rehearsal_turn(self, node: NodeName) -> bool:
@@ -300,6 +305,7 @@ class ReadinessMonitor:
         """
         nodes, findings, comparisons = self._nodes, self._findings, self._comparisons
         probed, situation = asyncio.Event(), self._situation()
+        names = [name for name in names if is_requested or not self._can_wait(name)]
         bases = {name: basis_of(self._watched.machine, name) for name in names}
         rehearsed = set(filter(self._take_rehearsal_turn, names))
         scope = Scope(names, rehearsed, self.is_of_now and not is_requested, bases)
@@ -311,6 +317,7 @@ class ReadinessMonitor:
             probed.set()
         if nodes is not self._watched.nodes:
             return
+        self._probed |= {name: (clock.monotonic(), basis) for name, basis in bases.items()}
         if must_wait(self._watched) and not is_requested:
             return  # The checks would take the steps of the failover for faults.
         if repeats and not situation.is_still(self._situation()):
@@ -318,12 +325,21 @@ class ReadinessMonitor:
             return
         if is_requested:
             await comparisons.update(self._watched.machine)
-        elif not must_wait(self._watched):
+        elif not (must_wait(self._watched) or any(map(self._can_wait, nodes.keys() - set(names)))):
             is_failing = any(c.in_verdict and c.name in _COMPARED for c in self._health.checks)
             await comparisons.update_if_due(self._watched.machine, is_failing=is_failing)
         if nodes is self._watched.nodes:
             self._judged = situation
             self.judge()
+
+    def _can_wait(self, name: NodeName) -> bool:
+        """Return whether a node is slow, and its last results may stand meanwhile (rule 35)."""
+        machine = self._watched.machine
+        if not machine.view.report(name).is_slow or name not in self._probed:
+            return False
+        probed_at, basis = self._probed[name]
+        is_same = basis_of(machine, name) in (basis, None)
+        return is_same and clock.monotonic() - probed_at < POSTPONED_S
 
     async def _wait_until_stable(self, probed: asyncio.Event) -> None:
         """Wait until any obstacle to a failover has either disappeared or lasted for a while.

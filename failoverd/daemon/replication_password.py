@@ -105,7 +105,7 @@ async def _try_login(client: Node, server: Node, secret: str) -> LoginOutcome | 
     login, _ = role_logins(client.replication, server)
     logins = [replace(login, options={**login.options, "password": secret})]
     arguments = {**client.arguments, **login_arguments(logins)}
-    answer = await client.host.call("login", arguments, timeout_s=LOGINS_S)
+    answer = await client.host.call_in_turn("login", arguments, timeout_s=LOGINS_S)
     if answer.outcome is Outcome.OK and not answer.done:
         return LoginOutcome.NO_RULE  # An older host program lacks this operation.
     trials = login_trials(logins, answer)

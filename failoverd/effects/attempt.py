@@ -189,7 +189,9 @@ class Attempt:
             yield answer.look, held.borrowed()
             return
         timeout_s = self._sql_timeout_s(limit_s)
-        opened, session = await connect(self.node.address, self.context.monotonic, timeout_s)
+        opened, session = await connect(
+            self.node.address, self.context.monotonic, timeout_s, purpose=self.context.purpose
+        )
         if session is None and opened.outcome in LOGIN_REFUSALS:
             held = self.context.held(self.name)
             session = None if held is None else held.borrowed()

@@ -182,7 +182,7 @@ async def _confirmed(
 
 async def _call(node: Node, verb: str, limit_s: float, **extra: str) -> HostAnswer:
     arguments = {**node.arguments, "seconds": f"{limit_s:.0f}", **extra}
-    return await node.host.call(verb, arguments, timeout_s=limit_s + ROUND_TRIP_S)
+    return await node.host.call_in_turn(verb, arguments, timeout_s=limit_s + ROUND_TRIP_S)
 
 
 def _require_done(node: Node, answer: HostAnswer) -> None:

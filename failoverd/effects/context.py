@@ -26,6 +26,7 @@ from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.machine import Machine
 from failoverd.effects.wal_on_disk import WalOnDisk
 from failoverd.transport.addresses import NodeAddresses
+from failoverd.transport.budget import Purpose
 from failoverd.transport.error_outcomes import os_error_text
 from failoverd.transport.host import Host, HostAnswer
 from failoverd.transport.host_streams import Exchange
@@ -166,6 +167,8 @@ class EffectContext:
     """The standbys that this daemon may have detached, according to its journal."""
     presumed_lost: frozenset[NodeName] = frozenset()
     """The nodes whose hosts a redirect waits for only briefly."""
+    purpose: Purpose = Purpose.FAILOVER
+    """What the servers' budgets count the action's logins as."""
 
     def authority(self, epoch: Epoch) -> dict[str, str]:
         """Return the arguments by which a host orders an action among those of all daemons."""
@@ -240,6 +243,7 @@ def context_of_machine(
         arming=machine.dead_man,
         own_freezes=frozenset(machine.saved),
         presumed_lost=hosts_presumed_lost(machine),
+        purpose=Purpose.FAILOVER if machine.in_procedure else Purpose.ACTION,
     )
 
 

@@ -27,7 +27,7 @@ from failoverd.core.facts.dead_man import (
     RENEWAL_SLACK_S,
     WITNESS_GRANT_S,
 )
-from failoverd.host_program.status_query import STATUS
+from failoverd.host_program.status_query import LOCK_WAIT, WHOLE_STATUS
 
 _FIRST = (
     "prologue",
@@ -43,6 +43,8 @@ _FIRST = (
     "dead_man",
     "last_error",
     "status",
+    "silence",
+    "steps",
     "probe_peer",
 )
 """The *.sh files that are placed first in the assembled shell program.
@@ -54,7 +56,8 @@ LEAVING_A_PROCESS = {"dead_man_arm": "dead_man_watch", "rejoin_start": "rejoin_r
 """Maps each operation that starts a background process to the operation that process runs."""
 
 _PLACEHOLDERS = {
-    "@STATUS@": STATUS,
+    "@STATUS@": WHOLE_STATUS,
+    "@LOCK_WAIT@": LOCK_WAIT,
     # These look like variables, so that shellcheck can parse them in arithmetic.
     "__ANSWER_WITHIN_S__": f"{ANSWER_WITHIN_S:g}",
     "__ASK_EVERY_CS__": f"{ASK_EVERY_S * 100:.0f}",
@@ -78,6 +81,7 @@ NEWER_ARGUMENTS = frozenset(
         "copy_command",
         "copy_conninfo",
         "copy_from",
+        "explain_silence",
         "explain_stall",
         "forgotten",
         "free_space",

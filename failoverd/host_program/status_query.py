@@ -1,4 +1,4 @@
-"""The query that reads a server's status, in the daemon's session or on the server's host."""
+"""The queries that read a server's status, in the daemon's session or on the server's host."""
 
 STATUS = r"""
 select (select system_identifier::text from pg_control_system()) as system_identifier,
@@ -12,22 +12,21 @@ select (select system_identifier::text from pg_control_system()) as system_ident
        case when not r.in_recovery then pg_current_wal_flush_lsn() end::text as flushed_lsn,
        case when not r.in_recovery then pg_current_wal_insert_lsn() end::text as inserted_lsn,
        (select count(*) from pg_stat_get_backend_idset() as id
-         where pg_get_userbyid(nullif(pg_stat_get_backend_userid(id), 0)) <> session_user)
+         where pg_stat_get_backend_userid(id)
+               not in (0, (select usesysid from pg_stat_get_activity(pg_backend_pid()))))
          as other_sessions,
        clients.application_sessions, clients.has_watcher, clients.is_host_shutting_down,
-       case when current_setting('server_version_num')::int >= 150000 then
-       (select sum(pg_stat_get_db_xact_rollback(oid))::int8 from pg_database) end as rollbacks,
        case when r.in_recovery
-            then (select received_tli from pg_stat_wal_receiver)
+            then (select received_tli from pg_stat_get_wal_receiver())
             else ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int
        end as timeline,
        greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())::text as received_lsn,
        pg_last_wal_replay_lsn()::text as replayed_lsn,
        case when r.in_recovery then pg_is_wal_replay_paused() else false end as replay_paused,
-       r.in_recovery and not exists (select from pg_stat_wal_receiver)
+       r.in_recovery and not r.has_receiver
          and coalesce(pg_last_wal_receive_lsn() < pg_last_wal_replay_lsn(), true)
          as position_unknown,
-       r.in_recovery and not exists (select from pg_stat_wal_receiver)
+       r.in_recovery and not r.has_receiver
          and not exists (select from pg_stat_get_activity(null) where wait_event
                            in ('RecoveryRetrieveRetryInterval', 'RecoveryWalStream'))
          as is_replaying,
@@ -39,15 +38,10 @@ select (select system_identifier::text from pg_control_system()) as system_ident
          'max_locks_per_transaction', current_setting('max_locks_per_transaction')::int
        )::text as limits,
        current_setting('default_transaction_read_only') = 'on' as read_only,
-       case when not r.in_recovery then
-       (select array_agg(datname::text order by datname)
-          from pg_db_role_setting join pg_database on oid = setdatabase
-         where setrole = 0 and array_to_string(setconfig, ' ')
-               ~* '(^| )default_transaction_read_only=(on|t|y|1)') end as read_only_databases,
        (select row_to_json(w)::text
           from (select status, sender_host, sender_port,
                        extract(epoch from clock_timestamp() - last_msg_receipt_time)::float8 as age
-                  from pg_stat_wal_receiver) w) as receiver,
+                  from pg_stat_get_wal_receiver() where pid is not null) w) as receiver,
        (select coalesce(json_agg(s), '[]')::text
           from (select a.application_name, host(a.client_addr) as client_address, w.state,
                        w.sync_state, w.flush_lsn::text as flush_lsn,
@@ -65,23 +59,6 @@ select (select system_identifier::text from pg_control_system()) as system_ident
                   from pg_get_replication_slots() s order by slot_name) l) as slots,
        current_setting('synchronous_standby_names') as synchronous_standby_names,
        waiting.sessions as sync_waiters, waiting.xid as waiting_xid,
-       case when not r.in_recovery and current_setting('synchronous_standby_names') <> '' then
-       (select json_agg(b order by b.role, b.database)::text
-          from (select case when setrole = 0 then '' else pg_get_userbyid(setrole) end as role,
-                       coalesce((select datname from pg_database where oid = setdatabase), '')
-                         as database,
-                       lower(split_part(setting, '=', 2)) as value
-                  from pg_db_role_setting, unnest(setconfig) as setting
-                 where setting like 'synchronous_commit=%'
-                union all
-                select '', '', current_setting('synchronous_commit')
-                 where not exists (
-                   select from pg_db_role_setting, unnest(setconfig) as setting
-                    where setting like 'synchronous_commit=%'
-                      and (setrole = 0 or pg_get_userbyid(setrole) = session_user)
-                      and setdatabase in
-                          (0, (select oid from pg_database where datname = current_database())))) b
-         where b.value not in ('on', 'true', 'yes', '1', 'remote_apply')) end as sync_bypasses,
        current_setting('primary_slot_name') as primary_slot_name,
        current_setting('archive_mode') <> 'off' as archives,
        (extract(epoch from current_setting('recovery_min_apply_delay')::interval) * 1000)::int
@@ -102,6 +79,8 @@ select (select system_identifier::text from pg_control_system()) as system_ident
             then extract(epoch from clock_timestamp() - pg_last_xact_replay_timestamp())::float8
        end as replay_lag
   from (select pg_is_in_recovery() as in_recovery,
+               exists (select from pg_stat_get_wal_receiver() where pid is not null)
+                 as has_receiver,
                pg_has_role('pg_read_all_settings', 'usage') as reads_settings) r,
        (select count(*) filter (where not starts_with(application_name, 'failoverd'))::int
                  as application_sessions,
@@ -124,11 +103,65 @@ select (select system_identifier::text from pg_control_system()) as system_ident
 It reads settings with `current_setting`, because each scan of pg_settings costs the server a third
 of a millisecond. A setting that the role may not read is returned as null.
 
-It calls the functions behind pg_stat_replication, pg_stat_activity and pg_replication_slots. They
-hide the same data from a role as the views do, but skip the joins for role and database names.
+It reads no catalog and no view, so that it needs no lock once the session's caches are filled. The
+functions behind the views hide the same data from a role, but skip the joins for names.
 Waiting commits are counted only if synchronous standbys are configured, or after a reload: an empty
 setting releases them only once the checkpointer has read it.
 
 The watcher of the oldest host programs calls its session failoverd_dead_man. Any client can choose
 its application_name, so only a superuser can announce the host's shutdown.
 """
+
+CATALOGS = r"""
+select case when current_setting('server_version_num')::int >= 150000 then
+       (select sum(pg_stat_get_db_xact_rollback(oid))::int8 from pg_database) end as rollbacks,
+       case when not r.in_recovery then
+       (select array_agg(datname::text order by datname)
+          from pg_db_role_setting join pg_database on oid = setdatabase
+         where setrole = 0 and array_to_string(setconfig, ' ')
+               ~* '(^| )default_transaction_read_only=(on|t|y|1)') end as read_only_databases,
+       case when not r.in_recovery and current_setting('synchronous_standby_names') <> '' then
+       (select json_agg(b order by b.role, b.database)::text
+          from (select case when setrole = 0 then '' else pg_get_userbyid(setrole) end as role,
+                       coalesce((select datname from pg_database where oid = setdatabase), '')
+                         as database,
+                       lower(split_part(setting, '=', 2)) as value
+                  from pg_db_role_setting, unnest(setconfig) as setting
+                 where setting like 'synchronous_commit=%'
+                union all
+                select '', '', current_setting('synchronous_commit')
+                 where not exists (
+                   select from pg_db_role_setting, unnest(setconfig) as setting
+                    where setting like 'synchronous_commit=%'
+                      and (setrole = 0 or pg_get_userbyid(setrole) = session_user)
+                      and setdatabase in
+                          (0, (select oid from pg_database where datname = current_database())))) b
+         where b.value not in ('on', 'true', 'yes', '1', 'remote_apply')) end as sync_bypasses
+  from (select pg_is_in_recovery() as in_recovery) r
+"""
+"""The part of the status that needs catalogs."""
+
+LOCK_WAIT = r"""
+select chain.pid, a.state <> 'active' as is_idle,
+       split_part(split_part(left(coalesce(a.query, ''), 60), chr(39), 1), '$', 1) as statement,
+       chain.blocker_pid, b.state <> 'active' as blocker_is_idle,
+       split_part(split_part(left(coalesce(b.query, ''), 60), chr(39), 1), '$', 1)
+         as blocker_statement
+  from (select pid, (pg_blocking_pids(pid))[1] as blocker_pid
+          from (select (select (pg_blocking_pids(l.pid))[1] from pg_lock_status() l
+                         where not l.granted
+                           and not exists (select from pg_stat_get_activity(l.pid)
+                                            where state is distinct from 'starting')
+                         limit 1) as pid offset 0) first offset 0) chain
+  left join lateral (select * from pg_stat_get_activity(coalesce(chain.pid, 0)) limit 1) a on true
+  left join lateral (select * from pg_stat_get_activity(coalesce(chain.blocker_pid, 0)) limit 1) b
+    on true
+"""
+"""A query for the session that logins wait for, and for the one that blocks it in turn.
+
+A login has no row in pg_stat_activity, or since PostgreSQL 18 the state `starting`. A statement is
+cut at its first literal, which may be a password. There is always one row, so that a first run
+fills every cache that a later one needs.
+"""
+
+WHOLE_STATUS = f"select * from ({STATUS}) status, ({CATALOGS}) catalogs"  # noqa: S608 - constants

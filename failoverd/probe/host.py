@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from failoverd.core.facts.cluster import (
     HOST_PROGRAM,
@@ -17,12 +17,16 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.values import Instant
 from failoverd.transport.addresses import fallback_address
-from failoverd.transport.host import Host, HostAnswer
+from failoverd.transport.budget import Lane
+from failoverd.transport.host import LATE_S, Host, HostAnswer
 from failoverd.transport.host_facts import host_facts
 from failoverd.transport.postgres import Monotonic
 
 ROUND_TRIP_S = 1.0
 """Extra time allowed for the network round trip to a host."""
+
+MIN_SOCKET_TIMEOUT_S = 0.3
+"""The minimum timeout for a connection to the Unix socket."""
 
 SILENT_HOST_S = 0.1
 """How much longer to wait for the Unix socket probe after the host has failed to respond."""
@@ -35,17 +39,27 @@ async def look_at_host(
     timeout_s: float,
     *,
     socket_s: float | None,
+    is_socket_needed: Callable[[], bool] | None = None,
 ) -> HostReport:
     """Probe a host for PostgreSQL's processes, its control file and any fencing files.
 
     Fencing files are those with which failoverd makes a server start as a standby. If `socket_s` is
     given, the server's Unix socket is probed too, with that timeout.
+
+    With `is_socket_needed`, the host may be overloaded, and gets one call after the other. The
+    second is made only if the first was answered, and if that function then returns true.
     """
     status = _status(host, arguments, monotonic, timeout_s)
     if socket_s is None:
         return await status
-    began = monotonic()
-    socket = asyncio.create_task(reach(host, {**arguments, "host": ""}, monotonic, socket_s))
+    began, local = monotonic(), {**arguments, "host": ""}
+    if is_socket_needed is not None:
+        report = await status
+        if report.look.outcome is Outcome.TIMED_OUT or not is_socket_needed():
+            return report
+        socket_s = max(MIN_SOCKET_TIMEOUT_S, socket_s - (monotonic() - began))
+        return HostReport(report.look, report.facts, await reach(host, local, monotonic, socket_s))
+    socket = asyncio.create_task(reach(host, local, monotonic, socket_s))
     try:
         report = await status
         if not report.look.ok:
@@ -65,7 +79,10 @@ async def _status(
     host: Host, arguments: Mapping[str, str], monotonic: Monotonic, timeout_s: float
 ) -> HostReport:
     began = monotonic()
-    answer = await host.call("status", arguments, timeout_s=timeout_s)
+    patience_s = host.budget.pace.timeout_s(timeout_s)
+    answer = await host.call_in_turn(
+        "status", arguments, timeout_s=timeout_s, lane=Lane.STATUS, patience_s=patience_s
+    )
     return host_report_of(answer, began, monotonic())
 
 
@@ -83,7 +100,10 @@ async def find_server(
 ) -> Installation | str:
     """Detect the installation of the server running on a host, or return why that failed."""
     # An installed program would refuse an outdated socket directory, which could then never change.
-    answer = await host.call("installation", {**arguments, "socket_dir": ""}, timeout_s=timeout_s)
+    arguments = {**arguments, "socket_dir": ""}
+    answer = await host.call_in_turn(
+        "installation", arguments, timeout_s=timeout_s, lane=Lane.STATUS, patience_s=LATE_S
+    )
     if not answer.done:
         return answer.field("reason") or answer.run.output or answer.outcome
     keys = ("data_dir", "bin_dir", "socket_dir", "service", "debian_cluster")
@@ -91,7 +111,11 @@ async def find_server(
 
 
 async def reach(
-    host: Host, arguments: Mapping[str, str], monotonic: Monotonic, timeout_s: float
+    host: Host,
+    arguments: Mapping[str, str],
+    monotonic: Monotonic,
+    timeout_s: float,
+    lane: Lane = Lane.REACH,
 ) -> Look:
     """Check whether a server responds when contacted from the given database host.
 
@@ -99,7 +123,9 @@ async def reach(
     """
     began = monotonic()
     request = {**arguments, "seconds": f"{timeout_s:.1f}"}
-    answer = await host.call("reach", request, timeout_s=timeout_s + ROUND_TRIP_S)
+    answer = await host.call_in_turn(
+        "reach", request, timeout_s=timeout_s + ROUND_TRIP_S, lane=lane
+    )
     ended = monotonic()
     if not answer.done:
         # The check could not be run on this host, which is no evidence about the primary.
@@ -118,7 +144,7 @@ async def reach_node(
     if not (address := fallback_address(arguments["host"])):
         return await reach(host, arguments, monotonic, timeout_s)
     by_address, by_name = await asyncio.gather(
-        reach(host, {**arguments, "host": address}, monotonic, timeout_s),
+        reach(host, {**arguments, "host": address}, monotonic, timeout_s, Lane.REACH_BY_ADDRESS),
         reach(host, arguments, monotonic, timeout_s),
     )
     is_name_better = by_name.outcome in SPOKE or by_address.outcome is Outcome.NOT_TRIED

@@ -44,6 +44,9 @@ class LastLogin:
         """Note a login. `status` is the status query's row from before it."""
         self._at, self._status, self._password = at, status, self._read_password()
 
+    def forget(self) -> None:
+        self._status = {}
+
     def still_applies(self, status: Mapping[str, Any], now: Instant) -> bool:
         """Return whether nothing that a login depends on has changed since the last one."""
         return (

@@ -6,11 +6,13 @@ The host is probed at longer intervals, and whenever the primary may have failed
 from __future__ import annotations
 
 import asyncio
+import functools
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import (
     NOT_TRIED,
+    UNANSWERED,
     Cause,
     HostFacts,
     HostReport,
@@ -22,12 +24,20 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.values import Instant, NodeName
 from failoverd.fast_replace import replace
-from failoverd.probe.host import ROUND_TRIP_S, find_server, host_report_of, look_at_host, reach_node
+from failoverd.probe.host import (
+    MIN_SOCKET_TIMEOUT_S,
+    ROUND_TRIP_S,
+    find_server,
+    host_report_of,
+    look_at_host,
+    reach_node,
+)
 from failoverd.probe.server import SqlProbe, SqlRound
 from failoverd.probe.timeline_history import HistoryProbe
 from failoverd.transport.addresses import NodeAddresses
+from failoverd.transport.budget import Lane
 from failoverd.transport.error_outcomes import CANNOT_CONNECT_NOW
-from failoverd.transport.host import Host
+from failoverd.transport.host import LATE_S, Host
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession
 
 HESITATION_S = 0.2
@@ -42,8 +52,8 @@ The response may have arrived without being read yet, and more probes would only
 LagSince = Callable[[Instant], float]
 """A function that returns the worst lag of our event loop since a given time, in seconds."""
 
-MIN_SOCKET_TIMEOUT_S = 0.3
-"""The minimum timeout for a connection to the Unix socket."""
+LOGIN_ROUND_TRIPS = 6
+"""The round trips of a login with TLS and a password."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +66,7 @@ class Attention:
     fresh: bool
     write_check: bool
     primary_address: tuple[str, int] | None
+    """Where this node's host tries to reach a primary that is in doubt, or None if it does not."""
     timeout_s: float
     explains_stall: bool = False
     """Whether a routine host probe also looks for the reason why a standby does not stream."""
@@ -77,15 +88,15 @@ FIND_S = 3.0
 FULL_SERVER_S = 4.0
 """The minimum timeout for querying a server on its host, which is probably busy."""
 
-BUSY_HOST_S = 10.0
-"""Timeout for a routine host probe. Polling rounds continue while it is pending."""
+BUSY_HOST_S, SLOW_HOST_S = 10.0, 30.0
+"""Timeout for a routine host probe, and for one that the host has got. Polling continues."""
 
 PRIMARY_OVERDUE_S, STANDBY_OVERDUE_S = 12.0, 26.0
 """How long after its last inspection a host is inspected even though the primary is in doubt."""
 
 
 class _SlowResponseTimer:
-    """Runs a callback once if a probe is still unanswered after HESITATION_S seconds.
+    """Runs a callback once if a probe is still unanswered after `delay_s` seconds.
 
     If our own event loop lagged during that time, the wait starts over.
 
@@ -94,16 +105,20 @@ class _SlowResponseTimer:
     """
 
     def __init__(
-        self, monotonic: Monotonic, lag_since: LagSince, callback: Callable[[], None]
+        self,
+        monotonic: Monotonic,
+        lag_since: LagSince,
+        delay_s: float,
+        callback: Callable[[], None],
     ) -> None:
         self._monotonic = monotonic
         self._lag_since = lag_since
-        self._callback = callback
+        self._delay_s, self._callback = delay_s, callback
         self._wait()
 
     def _wait(self) -> None:
         call_later = asyncio.get_running_loop().call_later
-        self._timer = call_later(HESITATION_S, self._expired, self._monotonic())
+        self._timer = call_later(self._delay_s, self._expired, self._monotonic())
 
     def _expired(self, since: Instant) -> None:
         if self._lag_since(since) > OUR_LAG_S:
@@ -143,6 +158,8 @@ class NodeProbe:
         self._host = host
         self._arguments = arguments
         self._monotonic = monotonic
+        self._budget = address.budget
+        self._late_answer_at = address.budget.late_answer_at
         self._sql = SqlProbe(address, monotonic, on_death)
         self._history = HistoryProbe(host, arguments)
         self._round = 0
@@ -156,8 +173,6 @@ class NodeProbe:
         self._safeguards_stamp = "0"
         """What the host needs to tell whether its safeguards have changed. It is opaque here."""
         self._last_write = NOT_TRIED
-        self._is_host_slow = False
-        """Whether a host probe has timed out since the host began to refuse connections."""
         self.round_trip_s = 0.0
         """How long the quickest status query took, or 0 if none was answered."""
 
@@ -170,8 +185,8 @@ class NodeProbe:
 
         This is used when the primary may have failed.
         """
-        self._host.open_ahead(_host_limit_s(timeout_s))
-        self._host.open_ahead(_socket_limit_s(timeout_s) + ROUND_TRIP_S)
+        self._host.open_ahead(_host_limit_s(timeout_s) + LATE_S)
+        self._host.open_ahead(_socket_limit_s(timeout_s) + ROUND_TRIP_S + LATE_S)
 
     async def round(
         self,
@@ -182,7 +197,8 @@ class NodeProbe:
     ) -> NodeReport:
         """Run one polling round. Failures are recorded in the report rather than raised.
 
-        A round takes at most about twice the timeout, unless the server has no connection left.
+        A round takes at most about twice the timeout, unless the server is slow or has no
+        connection left.
         """
         began = self._monotonic()
         self._round += 1
@@ -194,10 +210,13 @@ class NodeProbe:
             self._sql.connect_now(attention.timeout_s / 2)
             raise_doubt()
 
-        if attention.in_doubt or attention.host:
-            result, host, reached = await self._probe_fully(attention, doubt, lag_since)
+        if attention.in_doubt:
+            result, host, reached = await self._probe_fully(attention, lag_since)
         else:
             result, host = await self._probe_routinely(attention, doubt, lag_since)
+        self._note_pace(result, began, lag_since(began))
+        if attention.host and host is None and not attention.in_doubt:
+            await self._begin_inspection(attention)
         no_evidence = _responded(result) or _event_loop_lagged(attention, lag_since(began))
         if host is not None and host.look.outcome is Outcome.TIMED_OUT and no_evidence:
             host = None  # either the host or this daemon is just busy
@@ -214,16 +233,11 @@ class NodeProbe:
             result = await self._query_on_host(result, facts, attention.timeout_s)
         if result.server is not None:
             self._last_server = result.server
-        if result.held.ok:
-            took_s = result.held.ended_at - result.held.began_at
-            self.round_trip_s = min(self.round_trip_s or took_s, took_s)
         if result.write.outcome is not Outcome.NOT_TRIED:
             self._last_write = result.write
         if host is not None:
             self._last_host = host
-            has_timed_out = host.look.outcome is Outcome.TIMED_OUT
-            is_refused = result.fresh.outcome is Outcome.REFUSED
-            self._is_host_slow = is_refused and (has_timed_out or self._is_host_slow)
+        earlier_answer_at, self._late_answer_at = self._late_answer_at, self._budget.late_answer_at
         return NodeReport(
             name=self.name,
             round=self._round,
@@ -239,7 +253,27 @@ class NodeProbe:
             our_fault=_event_loop_lagged(attention, lag_since(began))
             or result.fresh.outcome is Outcome.OUR_FAULT,
             installation=installation,
+            is_slow=bool(self._budget.pace.lasting_delay_s(self._monotonic())),
+            late_answer_at=None
+            if self._late_answer_at == earlier_answer_at
+            else self._late_answer_at,
         )
+
+    def _note_pace(self, result: SqlRound, began: Instant, lag_s: float) -> None:
+        """Record how much longer this round's answers took than the distance explains."""
+        held, fresh, pace = result.held, result.fresh, self._budget.pace
+        if held.outcome is Outcome.TIMED_OUT:
+            pace.note_timeout()
+        if not held.ok:
+            return
+        took_s = held.ended_at - held.began_at
+        self.round_trip_s = min(self.round_trip_s or took_s, took_s)
+        delay_s = took_s - self.round_trip_s
+        if fresh.ok and fresh.began_at >= began:
+            distance_s = LOGIN_ROUND_TRIPS * self.round_trip_s
+            delay_s = max(delay_s, fresh.ended_at - fresh.began_at - distance_s)
+        if lag_s <= OUR_LAG_S:
+            pace.note_answer(delay_s, self._monotonic())
 
     async def _with_history(self, result: SqlRound) -> SqlRound:
         """Add a writable server's timeline history. It is not awaited after a plain promotion."""
@@ -260,7 +294,9 @@ class NodeProbe:
         if result.fresh.outcome is not Outcome.TOO_MANY_CONNECTIONS:
             return result
         sent_at, limit_s = self._monotonic(), max(timeout_s, FULL_SERVER_S)
-        answer = await self._host.call("server_status", self._arguments, timeout_s=limit_s)
+        answer = await self._host.call_in_turn(
+            "server_status", self._arguments, timeout_s=limit_s, lane=Lane.STATUS
+        )
         server = self._sql.parse_host_row(answer.field("row"), sent_at) if answer.done else None
         if server is None:
             return result
@@ -334,39 +370,68 @@ class NodeProbe:
     ) -> tuple[SqlRound, HostReport | None]:
         """Run a routine poll, which uses only SQL.
 
-        If the node is the primary and is slow or does not respond, its host is probed too.
+        If the node is the primary and is late or does not respond, its host is probed too. One
+        that is known to be slow is spared that while its host acknowledges our requests.
         """
         if not attention.is_primary:
             return await self._probe_sql(attention), None
         host_probes: list[asyncio.Task[HostReport]] = []
-        began = self._monotonic()
+        began, pace = self._monotonic(), self._budget.pace
+        is_slow = pace.is_slow(began)
+        result: SqlRound | None = None
+
+        def confirm_doubt() -> bool:
+            is_doubtful = result is None or not _responded(result)
+            if is_doubtful:
+                raise_doubt()
+            return is_doubtful
 
         def probe_host() -> None:
-            raise_doubt()
-            late_s = self._monotonic() - began
-            look = self._host_report(attention, local_socket=True, late_s=late_s)
+            # Each further probe may be too much for a host that is up, so its answer comes first.
+            is_gentle = self._may_be_overloaded
+            if not is_gentle:
+                raise_doubt()
+            look = self._host_report(
+                attention,
+                local_socket=True,
+                late_s=self._monotonic() - began,
+                is_socket_needed=confirm_doubt if is_gentle else None,
+            )
             host_probes.append(group.create_task(look))
 
+        def hesitate() -> None:
+            if is_slow and self._may_be_overloaded:
+                self._sql.connect_now(attention.timeout_s / 2)
+            else:
+                probe_host()
+
+        delay_s = pace.timeout_s(attention.timeout_s) / 2 if is_slow else HESITATION_S
         async with asyncio.TaskGroup() as group:
-            timer = _SlowResponseTimer(self._monotonic, lag_since, probe_host)
+            timer = _SlowResponseTimer(self._monotonic, lag_since, delay_s, hesitate)
             try:
                 result = await self._probe_sql(attention)
             finally:
                 timer.cancel()
-            if not (
-                host_probes or _responded(result) or _event_loop_lagged(attention, lag_since(began))
-            ):
+            is_explained = _event_loop_lagged(attention, lag_since(began)) or (
+                is_slow and (result.fresh.ok or result.fresh.code == UNANSWERED)
+            )
+            if not (host_probes or _responded(result) or is_explained):
                 probe_host()
         return result, host_probes[0].result() if host_probes else None
 
+    @property
+    def _may_be_overloaded(self) -> bool:
+        """Whether the server has neither closed the persistent session, nor is cut off."""
+        return self.held is not None and self.held.is_delivered
+
     async def _probe_fully(
-        self, attention: Attention, raise_doubt: Callable[[], None], lag_since: LagSince
+        self, attention: Attention, lag_since: LagSince
     ) -> tuple[SqlRound, HostReport | None, Look]:
         """Probe the node's server and host at once and, if needed, the primary from that host."""
         async with asyncio.TaskGroup() as group:
             sql = group.create_task(self._probe_sql(attention))
             reached = group.create_task(self._reach_primary(attention))
-            host = await self._probe_host(attention, sql, raise_doubt, lag_since)
+            host = await self._probe_host(attention, sql, lag_since)
         result = sql.result()
         receiver = None if result.server is None else result.server.receiver
         if receiver is not None and reached.result().outcome is Outcome.REFUSED:
@@ -384,33 +449,36 @@ class NodeProbe:
         )
 
     async def _probe_host(
-        self,
-        attention: Attention,
-        sql: asyncio.Task[SqlRound],
-        raise_doubt: Callable[[], None],
-        lag_since: LagSince,
+        self, attention: Attention, sql: asyncio.Task[SqlRound], lag_since: LagSince
     ) -> HostReport | None:
-        if attention.in_doubt and attention.is_primary:
-            return await self._host_report(attention, local_socket=True)
+        """Probe the primary's host, or that of a standby which is silent. Inspect any other."""
+        if attention.is_primary:
+            is_needed = (lambda: True) if self._may_be_overloaded else None
+            return await self._host_report(attention, local_socket=True, is_socket_needed=is_needed)
+        if not attention.host:
+            return None
         began = since = self._monotonic()
         await asyncio.wait({sql}, timeout=HESITATION_S)
         while not sql.done() and lag_since(since) > OUR_LAG_S:
             since = self._monotonic()
             await asyncio.wait({sql}, timeout=HESITATION_S)
-        is_slow = not sql.done()
-        is_silent = is_slow or not (
+        if not sql.done() or not (
             _responded(sql.result()) or _event_loop_lagged(attention, lag_since(began))
-        )
-        if attention.is_primary and is_silent:
-            raise_doubt()
-            late_s = self._monotonic() - began if is_slow else 0.0
-            return await self._host_report(attention, local_socket=True, late_s=late_s)
-        if attention.host and attention.in_doubt and is_silent:
+        ):
             return await self._host_report(attention, local_socket=False)
-        if attention.host and self._routine_probe is None:
-            self._routine_probe = asyncio.create_task(self._inspect_host(attention))
-            await asyncio.wait({self._routine_probe}, timeout=_host_limit_s(attention.timeout_s))
+        await self._begin_inspection(attention)
         return None
+
+    async def _begin_inspection(self, attention: Attention) -> None:
+        """Start the routine probe of the host, and wait briefly unless it is known to be slow."""
+        if self._routine_probe is None:
+            self._routine_probe = asyncio.create_task(self._inspect_host(attention))
+            limit_s = _host_limit_s(attention.timeout_s)
+            if (
+                self._host.budget.probe_s < limit_s
+                and not self._host.budget.turns[Lane.ROUTINE].locked()
+            ):
+                await asyncio.wait({self._routine_probe}, timeout=limit_s)
 
     async def _inspect_host(self, attention: Attention) -> HostReport:
         """Run the routine probe of the host, which has time to verify its safeguards too.
@@ -424,15 +492,22 @@ class NodeProbe:
         }
         if not attention.in_doubt:
             arguments["safeguards"] = self._safeguards_stamp
+        inspect = functools.partial(
+            self._host.call_in_turn,
+            "status",
+            arguments,
+            timeout_s=BUSY_HOST_S,
+            patience_s=SLOW_HOST_S,
+        )
         began = self._monotonic()
-        answer = await self._host.call("status", arguments, timeout_s=BUSY_HOST_S)
+        answer = await inspect()
         self._safeguards_stamp = answer.field("safeguards") or self._safeguards_stamp
         if not attention.in_doubt:
             self._inspected_at, self._is_inspection_due = began, False
         if answer.field("keys_changed"):
             self._host.log_in_again()
             began = self._monotonic()
-            answer = await self._host.call("status", arguments, timeout_s=BUSY_HOST_S)
+            answer = await inspect()
         return host_report_of(answer, began, self._monotonic())
 
     def _inspect_if_overdue(self, attention: Attention) -> None:
@@ -441,6 +516,7 @@ class NodeProbe:
         That happens while a busy or distant primary answers most polls late (rule 30).
         """
         limit_s = PRIMARY_OVERDUE_S if attention.is_primary else STANDBY_OVERDUE_S
+        limit_s = max(limit_s, self._host.budget.rest_s)
         is_overdue = self._is_inspection_due and self._monotonic() - self._inspected_at >= limit_s
         if is_overdue and self._overdue_probe is None and self._routine_probe is None:
             inspection = self._inspect_host(replace(attention, in_doubt=False))
@@ -470,7 +546,12 @@ class NodeProbe:
         return host or pending.result()
 
     async def _host_report(
-        self, attention: Attention, *, local_socket: bool, late_s: float = 0.0
+        self,
+        attention: Attention,
+        *,
+        local_socket: bool,
+        late_s: float = 0.0,
+        is_socket_needed: Callable[[], bool] | None = None,
     ) -> HostReport:
         """Probe the host and, if `local_socket` is true, the server's Unix socket.
 
@@ -482,14 +563,16 @@ class NodeProbe:
             {
                 **self._arguments,
                 **({"free_space": "yes"} if attention.explains_failed_start else {}),
+                **({"explain_silence": "yes"} if local_socket else {}),
             },
             self._monotonic,
-            _host_limit_s(attention.timeout_s) * (2 if self._is_host_slow else 1),
+            _host_limit_s(attention.timeout_s),
             socket_s=_socket_limit_s(attention.timeout_s - late_s) if local_socket else None,
+            is_socket_needed=is_socket_needed,
         )
 
     async def _reach_primary(self, attention: Attention) -> Look:
-        if attention.is_primary or not attention.in_doubt or attention.primary_address is None:
+        if attention.is_primary or attention.primary_address is None:
             return NOT_TRIED
         host, port = attention.primary_address
         arguments = {**self._arguments, "host": host, "port": str(port)}

@@ -1,6 +1,6 @@
 """Probe a server by SQL, using a persistent session and a new connection concurrently.
 
-One statement returns all facts in one row, on PostgreSQL 13 to 18. The timeline is taken from the
+One statement returns the status in one row, on PostgreSQL 13 to 18. The timeline is taken from the
 name of the current WAL file, because the control file is out of date for seconds after a promotion.
 Source: PostgreSQL documentation, "System Administration Functions", "The Cumulative Statistics
 System".
@@ -17,6 +17,7 @@ from typing import Any
 
 from failoverd.core.facts.cluster import (
     NOT_TRIED,
+    UNANSWERED,
     Look,
     Outcome,
     Receiver,
@@ -31,11 +32,12 @@ from failoverd.core.facts.sync_guarantee import SYNCHRONOUS
 from failoverd.core.facts.values import Instant, Lsn, SystemIdentifier, Timeline
 from failoverd.fast_replace import replace
 from failoverd.host_program.status_query import STATUS
+from failoverd.probe.catalogs import CatalogProbe, find_lock_wait
 from failoverd.probe.commit_wait import sees_commit_wait
 from failoverd.probe.last_login import LastLogin
-from failoverd.probe.new_session import with_timeout_cause
 from failoverd.probe.write_check import WriteCheck
-from failoverd.transport.error_outcomes import CANNOT_CONNECT_NOW
+from failoverd.transport.budget import MOST_UNANSWERED, Purpose
+from failoverd.transport.error_outcomes import CANNOT_CONNECT_NOW, LOCK_NOT_AVAILABLE
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
 
 COLLATIONS = """
@@ -59,7 +61,7 @@ select string_agg(name, ' ' order by name) filter (where pending_restart) as nam
          as has_dbname,
        current_setting('synchronized_standby_slots', true) as awaited,
        pg_size_bytes(current_setting('max_wal_size')) as max_wal_bytes
-  from pg_settings
+  from pg_show_all_settings()
 """
 """A query for the changed settings that need a restart, and for those that logical slots need.
 
@@ -221,6 +223,9 @@ QUICK_TRIAL_S = 0.1
 QUICK_TRIALS = 5
 """In how many rounds in a row commits are tried. Later trials follow the connection tests."""
 
+LATE_ROUNDS = 3
+"""For how many rounds a slow server's session is awaited before a new one replaces it."""
+
 
 class SqlProbe:
     """Probes one node by SQL and owns the persistent session with it."""
@@ -241,6 +246,9 @@ class SqlProbe:
         self._last_login = LastLogin(address)
         self._status: Mapping[str, Any] = {}
         """The row of the latest successful status query."""
+        self._catalogs = CatalogProbe()
+        self._failed_rounds = 0
+        """In how many rounds in a row the persistent session has not returned the status."""
         self._write_check: WriteCheck | None = None
         self._collations = ""
         self._settings_loaded = ""
@@ -278,7 +286,8 @@ class SqlProbe:
         try:
             if fresh_due or not self._last_fresh.ok:
                 self.connect_now(timeout_s, logs_in=not is_routine or self._needs_login())
-            held, server = await self._query_held(timeout_s)
+            held, server = await self._query_held(timeout_s, reads_catalogs=fresh_due)
+            self._failed_rounds = 0 if held.ok else self._failed_rounds + 1
             if server is None or (server.is_unused and not self._was_unused):
                 self.connect_now(timeout_s, logs_in=not held.ok)
             connected = None if self._connecting is None else await self._connecting
@@ -289,19 +298,11 @@ class SqlProbe:
         finally:
             self._connecting = self._ends_at = None
         if connected is not None:
-            fresh, session = connected
-            if fresh.ok and session is None and (not held.ok or self._needs_login()):
-                earlier_status = self._status
-                fresh, session = await self._open_session(timeout_s)
-            if session is not None:
-                self._last_login.record(earlier_status, fresh.began_at)
-            if session is not None and not held.ok:
-                fresh, server = await self._renew(session, timeout_s)
-                renewed = f"monitoring session opened ({held.detail or 'first connection'})"
-                held = replace(fresh, detail=renewed) if fresh.ok else held
-            elif session is not None:
-                await self._end_test_login(session, timeout_s, is_routine=is_routine)
-            self._last_fresh = fresh
+            held, server = await self._use_connection(
+                connected, held, server, earlier_status, timeout_s, is_routine=is_routine
+            )
+        if server is not None and self.held and self._last_fresh.code == UNANSWERED:
+            server = replace(server, lock_wait=await find_lock_wait(self.held, timeout_s))
         write = NOT_TRIED
         if write_check and self._write_check and server is not None and not server.in_recovery:
             write = await self._write_check.run(timeout_s, is_routine=is_routine)
@@ -312,6 +313,44 @@ class SqlProbe:
             server = await self._after_trial_commits(server, timeout_s)
         self._end_if_shutdown_waits(server)
         return SqlRound(held, self._last_fresh, write, server)
+
+    async def _use_connection(
+        self,
+        connected: tuple[Look, SqlSession | None],
+        held: Look,
+        server: ServerFacts | None,
+        earlier_status: Mapping[str, Any],
+        timeout_s: float,
+        *,
+        is_routine: bool,
+    ) -> tuple[Look, ServerFacts | None]:
+        """Finish the test of a new connection, and keep its session if one is needed."""
+        fresh, session = connected
+        needs_session = not held.ok and self._may_replace_held(held)
+        if fresh.ok and session is None and (needs_session or self._needs_login()):
+            earlier_status = self._status
+            fresh, session = await self._open_session(timeout_s)
+        if session is not None:
+            self._last_login.record(earlier_status, fresh.began_at)
+        if session is not None and needs_session:
+            fresh, server = await self._renew(session, timeout_s)
+            renewed = f"monitoring session opened ({held.detail or 'first connection'})"
+            held = replace(fresh, detail=renewed) if fresh.ok else held
+        elif session is not None:
+            await self._end_test_login(session, timeout_s, is_routine=is_routine)
+        self._last_fresh = fresh
+        return held, server
+
+    def _may_replace_held(self, held: Look) -> bool:
+        """Return whether a new session should replace one that has not returned the status.
+
+        The old one stays on the server if it is stuck, and the new one may get stuck as well.
+        """
+        budget, is_open = self._address.budget, self.held is not None
+        is_late = held.outcome is Outcome.TIMED_OUT and budget.pace.lasting_delay_s(held.ended_at)
+        if is_open and is_late and self._failed_rounds < LATE_ROUNDS:
+            return False
+        return len(budget.abandoned_statements) + is_open <= MOST_UNANSWERED
 
     def _works(self, write: Look) -> bool:
         return self._last_fresh.ok and (write.ok or write is NOT_TRIED)
@@ -420,8 +459,10 @@ class SqlProbe:
     async def _open_session(
         self, timeout_s: float, *, logs_in: bool = True
     ) -> tuple[Look, SqlSession | None]:
-        connecting = connect(self._address, self._monotonic, timeout_s, self.held, logs_in=logs_in)
-        return await with_timeout_cause(connecting, self._address, timeout_s)
+        address, monotonic = self._address, self._monotonic
+        return await connect(
+            address, monotonic, timeout_s, self.held, logs_in=logs_in, purpose=Purpose.PROBE
+        )
 
     async def again(self, result: SqlRound, timeout_s: float) -> SqlRound:
         """Repeat the status query in the persistent session, and return the updated probe result.
@@ -435,8 +476,9 @@ class SqlProbe:
         self, session: SqlSession, timeout_s: float
     ) -> tuple[Look, ServerFacts | None]:
         """Query a new session and, if it responds, keep it as the persistent session."""
+        self._catalogs.expire()
         try:
-            look, server = await self._query_status(session, timeout_s)
+            look, server = await self._query_status(session, timeout_s, reads_catalogs=True)
         except asyncio.CancelledError:
             session.terminate()
             raise
@@ -446,33 +488,46 @@ class SqlProbe:
         self._hold(session, server.seen_at)
         collations = await session.row(COLLATIONS, timeout_s=timeout_s)
         self._collations = collations.row.get("versions") or ""
+        await find_lock_wait(session, timeout_s)
         return look, self._with_session(server)
 
-    async def _query_held(self, timeout_s: float) -> tuple[Look, ServerFacts | None]:
+    async def _query_held(
+        self, timeout_s: float, *, reads_catalogs: bool = False
+    ) -> tuple[Look, ServerFacts | None]:
         held = self._held
         if held is None:
             return NOT_TRIED, None
         if not held.usable:
             moment = self._monotonic()
             return Look(Outcome.LOST, moment, moment, "the monitoring session was closed"), None
-        look, server = await self._query_status(held, timeout_s)
+        look, server = await self._query_status(held, timeout_s, reads_catalogs=reads_catalogs)
         return look, server and self._with_session(server)
 
     async def _query_status(
-        self, session: SqlSession, timeout_s: float
+        self, session: SqlSession, timeout_s: float, *, reads_catalogs: bool
     ) -> tuple[Look, ServerFacts | None]:
         sent_at = self._monotonic()
         answer = await session.again(STATUS, timeout_s=timeout_s)
+        # Most locks are brief, so the first one is no reason for a suspicion.
+        until = sent_at + (0.0 if self._failed_rounds else timeout_s / 2)
+        while answer.sqlstate == LOCK_NOT_AVAILABLE and answer.look.ended_at < until:
+            await asyncio.sleep(timeout_s / 10)
+            answer = await session.again(STATUS, timeout_s=timeout_s / 2)
         if not answer.ok:
             return answer.look, None
-        self._status = answer.row
-        return answer.look, server_facts(answer.row, sent_at)
+        if reads_catalogs or not self._address.budget.pace.lasting_delay_s(sent_at):
+            update = self._catalogs.update
+            if not await update(session, answer.row, sent_at, timeout_s, is_due=reads_catalogs):
+                self._last_login.forget()  # Logins may need that catalog too.
+        self._status = {**answer.row, **self._catalogs.row}
+        return answer.look, server_facts(self._status, sent_at)
 
     def _hold(self, session: SqlSession, since: Instant) -> None:
         if self._held is not None:
             self._held.terminate()
         self._held, self._held_since, self._settings_loaded = session, since, ""
-        self._write_check = WriteCheck(session)
+        self._failed_rounds = 0
+        self._write_check = WriteCheck(session, self._address.budget)
         session.on_death(self._on_death)
 
     async def close(self) -> None:

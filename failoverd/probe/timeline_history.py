@@ -7,7 +7,8 @@ from collections.abc import Mapping
 
 from failoverd.core.facts.cluster import ServerFacts
 from failoverd.core.facts.values import TimelineHistory
-from failoverd.transport.host import Host
+from failoverd.transport.budget import Lane
+from failoverd.transport.host import LATE_S, Host
 from failoverd.transport.host_facts import timeline_history
 
 READ_S = 5.0
@@ -39,7 +40,9 @@ class HistoryProbe:
         retry_s = FIRST_RETRY_S
         while True:
             arguments = {**self._arguments, **wanted}
-            answer = await self._host.call("history", arguments, timeout_s=READ_S)
+            answer = await self._host.call_in_turn(
+                "history", arguments, timeout_s=READ_S, lane=Lane.HISTORY, patience_s=LATE_S
+            )
             if (history := timeline_history(answer)) is not None:
                 return history
             await asyncio.sleep(retry_s)

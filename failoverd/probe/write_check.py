@@ -6,7 +6,9 @@ therefore writes only if the server is busy, or if an application may be unable 
 
 from __future__ import annotations
 
-from failoverd.core.facts.cluster import NOT_TRIED, Look
+from failoverd.core.facts.cluster import NOT_TRIED, Look, Outcome
+from failoverd.transport.budget import ServerBudget
+from failoverd.transport.error_outcomes import LOCK_NOT_AVAILABLE
 from failoverd.transport.postgres import SqlSession
 
 WRITE_CHECK = """
@@ -45,17 +47,22 @@ Fewer may be the checks of several daemons, which must not keep triggering each 
 class WriteCheck:
     """Runs the write checks of one session."""
 
-    def __init__(self, session: SqlSession) -> None:
-        self._session = session
+    def __init__(self, session: SqlSession, budget: ServerBudget) -> None:
+        self._session, self._budget = session, budget
         self._has_passed = False
         self._transactions: int | None = None
 
     async def run(self, timeout_s: float, *, is_routine: bool) -> Look:
-        """Commit the test write, or return NOT_TRIED if a routine check has no reason to."""
+        """Commit the test write. Return NOT_TRIED if there is no reason to, or no way to tell.
+
+        The result of the previous check then stands, as it does while that check still hangs.
+        """
         session = self._session
+        if WRITE_CHECK in self._budget.abandoned_statements:
+            return NOT_TRIED
         if is_routine and self._has_passed:
             activity = await session.again(WRITE_ACTIVITY, timeout_s=timeout_s)
-            if not activity.ok and not session.usable:
+            if activity.look.outcome is Outcome.TIMED_OUT or not session.usable:
                 return activity.look
             if activity.ok:
                 earlier, self._transactions = self._transactions, activity.row["transactions"]
@@ -63,7 +70,9 @@ class WriteCheck:
                 if count < BUSY_TRANSACTIONS and not activity.row["may_fail"]:
                     return NOT_TRIED
         answer = await session.run(WRITE_CHECK, timeout_s=timeout_s)
-        if not answer.ok and session.usable:
+        if not answer.ok and answer.look.outcome is not Outcome.TIMED_OUT and session.usable:
             await session.run("rollback", timeout_s=timeout_s)
+        if answer.sqlstate == LOCK_NOT_AVAILABLE:
+            return NOT_TRIED
         self._has_passed = answer.ok
         return answer.look

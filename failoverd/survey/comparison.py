@@ -59,7 +59,7 @@ async def describe(
         problem = "the host did not answer in time"
     else:
         arguments = {**node.arguments, "seconds": f"{SCAN_S:.0f}"}
-        answer = await node.host.call("describe", arguments, timeout_s=DESCRIBE_S)
+        answer = await node.host.call_in_turn("describe", arguments, timeout_s=DESCRIBE_S)
         result = description_from_host(answer)
         if isinstance(result, Description):
             return result, result.timed_out

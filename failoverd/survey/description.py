@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import json
-from dataclasses import replace
 
 from failoverd.core.readiness.comparison.description import Description
 from failoverd.core.readiness.steps import COMPARISON
-from failoverd.survey.probes import NAMED
+from failoverd.survey.probes import connect_for_check
 from failoverd.transport.description import parse_description
 from failoverd.transport.host import HostAnswer
-from failoverd.transport.postgres import Monotonic, SqlAddress, connect
+from failoverd.transport.postgres import Monotonic, SqlAddress
 from failoverd.transport.setting_values import running_settings
 
 RUNNING_SETTINGS = """
@@ -42,7 +41,7 @@ async def describe_over_sql(
     This is the fallback if its host cannot provide the full description, which includes files.
     `host_problem` says why it cannot.
     """
-    _, session = await connect(replace(address, application_name=NAMED), monotonic, timeout_s)
+    _, session = await connect_for_check(address, monotonic, timeout_s)
     if session is None:
         return None
     try:

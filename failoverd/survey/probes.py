@@ -30,6 +30,8 @@ from failoverd.host_program.program import digest
 from failoverd.journal.database_file import DAMAGED
 from failoverd.survey.neighbors import parse_neighbors
 from failoverd.survey.own_service import runs_in_disabled_unit
+from failoverd.transport.budget import Purpose
+from failoverd.transport.error_outcomes import LOCK_NOT_AVAILABLE
 from failoverd.transport.host import Host, HostAnswer
 from failoverd.transport.inventory import parse_inventory
 from failoverd.transport.postgres import HAS_STATISTICS, Monotonic, SqlAddress, SqlSession, connect
@@ -54,11 +56,13 @@ async def look_at_host_readiness(
     if previous and previous.tools_stamp and previous.tools and all(previous.tools.values()):
         arguments = {**arguments, "tools_stamp": previous.tools_stamp}
     began, began_at = monotonic(), wall()
-    answer = await host.call("readiness", arguments, timeout_s=timeout_s)
+    answer = await host.call_in_turn("readiness", arguments, timeout_s=timeout_s)
     if answer.code == HOST_PROGRAM and arguments.get("address"):
         # The installed program of release 0.1.0 refuses every address but a virtual IP.
         began, began_at = monotonic(), wall()
-        answer = await host.call("readiness", {**arguments, "address": ""}, timeout_s=timeout_s)
+        answer = await host.call_in_turn(
+            "readiness", {**arguments, "address": ""}, timeout_s=timeout_s
+        )
     ended, ended_at = monotonic(), wall()
     if not answer.done:
         rejected = answer.outcome is Outcome.OK
@@ -67,14 +71,14 @@ async def look_at_host_readiness(
         code = NO_DATA_DIR if answer.lacks_data_directory else answer.code
         return Look(outcome, began, ended, detail, code), None
     try:
-        readiness = host_readiness(answer, ended - began, began_at, ended_at)
+        readiness = host_readiness(answer, answer.run.duration_s, began_at, ended_at)
     except ValueError:
         return Look(Outcome.UNKNOWN, began, ended, "the reply could not be parsed"), None
     if previous is not None and readiness.tools_stamp == arguments.get("tools_stamp"):
         readiness = replace(readiness, tools=previous.tools)
     gate: GateStatus | None = GateStatus()
     if answer.field("knows_gate"):  # An older installed program would refuse this operation.
-        answer = await host.call("gate_status", arguments, timeout_s=timeout_s)
+        answer = await host.call_in_turn("gate_status", arguments, timeout_s=timeout_s)
         gate = gate_status(answer)
         if answer.timed_out:
             readiness = replace(readiness, timed_out=readiness.timed_out | {GATE.name})
@@ -84,7 +88,7 @@ async def look_at_host_readiness(
 async def inspect_databases(host: Host, arguments: Mapping[str, str], limit_s: float) -> HostAnswer:
     """Have a host list each database's unreplicated objects and missing extensions."""
     arguments = {**arguments, "address": "", "mode": "databases", "seconds": f"{limit_s:.0f}"}
-    return await host.call("readiness", arguments, timeout_s=limit_s)
+    return await host.call_in_turn("readiness", arguments, timeout_s=limit_s)
 
 
 def with_databases(readiness: HostReadiness, answer: HostAnswer) -> HostReadiness:
@@ -216,6 +220,19 @@ It differs from that of a monitoring session, so that other daemons do not mista
 competing daemon.
 """
 
+
+async def connect_for_check(
+    address: SqlAddress, monotonic: Monotonic, timeout_s: float
+) -> tuple[Look, SqlSession | None]:
+    named = replace(address, application_name=NAMED)
+    return await connect(named, monotonic, timeout_s, purpose=Purpose.CHECK)
+
+
+def _as_timeout(look: Look) -> Look:
+    """Report a locked catalog like a slow answer, after which the earlier result stands."""
+    return replace(look, outcome=Outcome.TIMED_OUT) if look.code == LOCK_NOT_AVAILABLE else look
+
+
 ON_PARAMETER_SINCE = 150000
 
 READINESS = rf"""
@@ -285,7 +302,7 @@ async def measure_databases(
     address: SqlAddress, monotonic: Monotonic, limit_s: float
 ) -> tuple[Look, int | None]:
     """Return the total size of a primary's databases."""
-    look, session = await connect(replace(address, application_name=NAMED), monotonic, limit_s)
+    look, session = await connect_for_check(address, monotonic, limit_s)
     if session is None:
         return look, None
     try:
@@ -294,7 +311,7 @@ async def measure_databases(
         answer = await session.row(SIZE, timeout_s=limit_s)
     finally:
         await session.close()
-    return answer.look, answer.row["databases_bytes"] if answer.ok else None
+    return _as_timeout(answer.look), answer.row["databases_bytes"] if answer.ok else None
 
 
 async def look_at_server_readiness(
@@ -304,7 +321,7 @@ async def look_at_server_readiness(
 
     This takes at most about three times the timeout.
     """
-    look, session = await connect(replace(address, application_name=NAMED), monotonic, timeout_s)
+    look, session = await connect_for_check(address, monotonic, timeout_s)
     if session is None:
         return look, None
     try:
@@ -318,15 +335,15 @@ async def _query_readiness(
 ) -> tuple[Look, ServerReadiness | None]:
     answer = await session.row(READINESS, [name for name, *_ in SETTINGS], timeout_s=timeout_s)
     if not answer.ok:
-        return answer.look, None
+        return _as_timeout(answer.look), None
     readiness = replace(
         server_readiness(answer.row), certificate_ends_at=session.certificate_ends_at()
     )
     if readiness.version < ON_PARAMETER_SINCE:
         return answer.look, readiness
     granted = await session.row(MAY_SET_SYNCHRONOUS, timeout_s=timeout_s)
-    if granted.look.outcome is Outcome.TIMED_OUT:
-        return granted.look, None
+    if (look := _as_timeout(granted.look)).outcome is Outcome.TIMED_OUT:
+        return look, None
     if granted.ok and granted.row["granted"]:
         privileges = readiness.privileges | {"synchronous_standby_names"}
         readiness = replace(readiness, privileges=privileges)

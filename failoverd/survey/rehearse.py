@@ -57,7 +57,7 @@ async def rehearse(
     if monotonic() >= until:
         raise TimeoutError
     timeout_s = min(REHEARSE_S, until - monotonic())
-    answer = await node.host.call("rehearse", node.arguments, timeout_s=timeout_s)
+    answer = await node.host.call_in_turn("rehearse", node.arguments, timeout_s=timeout_s)
     if answer.outcome is Outcome.TIMED_OUT or REHEARSAL.name in answer.fields.get("timed_out", ()):
         raise TimeoutError
     if not answer.done:
@@ -78,6 +78,8 @@ async def rehearse(
                 for other in others
                 for purpose in (LoginPurpose.STREAM_AS_ROLE, LoginPurpose.REWIND)
             )
+    if any(other.address.budget.is_stalled for other in others):
+        return replace(rehearsal, logins=None)  # They would only add to what that server owes.
     trials, certificates = await _try_logins(node, logins, until - monotonic())
     is_inconclusive = trials is None or any(trial.outcome in TRANSIENT for trial in trials)
     if is_inconclusive and until - monotonic() > LOGINS_S:  # One glitch must not fail a check.
@@ -97,7 +99,7 @@ async def _try_logins(
         return None, ()
     files = tls_files(logins)
     arguments = {**node.arguments, **login_arguments(logins), **certificate_arguments(files)}
-    answer = await node.host.call("login", arguments, timeout_s=min(LOGINS_S, left_s))
+    answer = await node.host.call_in_turn("login", arguments, timeout_s=min(LOGINS_S, left_s))
     return login_trials(logins, answer), tuple(node_certificates(files, answer))
 
 

@@ -11,13 +11,17 @@ import ssl
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import asyncpg
 
+from failoverd import clock
 from failoverd.config.files import SecretMissing
 from failoverd.core.facts.cluster import Outcome
+from failoverd.transport.budget import Purpose, budget_of
 from failoverd.transport.error_outcomes import sql_outcome
+from failoverd.transport.postgres import login_turn
+from failoverd.transport.wire import Wire, WiringLoop
 
 APPLICATION_NAME = "failoverd end-to-end check"
 
@@ -107,18 +111,22 @@ async def visit(
         )
     options = {"options": login.options} if login.options else {}
     connection, started_us, in_recovery = None, None, False
+    # A lock in the application's database must not hold back the probes of the server.
+    budget, wire = budget_of(*endpoint, login.database), Wire()
     try:
         async with asyncio.timeout(timeout_s):
-            connection = await asyncpg.connect(
-                host=endpoint[0],
-                port=endpoint[1],
-                user=login.user,
-                database=login.database,
-                password=password,
-                ssl=tls,
-                statement_cache_size=0,
-                server_settings={"application_name": APPLICATION_NAME, **options},
-            )
+            async with login_turn(budget, Purpose.CHECK, wire, clock.monotonic):
+                connection = await asyncpg.connect(
+                    host=endpoint[0],
+                    port=endpoint[1],
+                    user=login.user,
+                    database=login.database,
+                    password=password,
+                    ssl=tls,
+                    statement_cache_size=0,
+                    server_settings={"application_name": APPLICATION_NAME, **options},
+                    loop=cast("asyncio.AbstractEventLoop", WiringLoop(wire)),
+                )
             # A standby rejects the serializable level, which may be the role's default.
             await connection.execute(
                 "begin isolation level read committed read only;"

@@ -11,6 +11,7 @@ import asyncio
 import base64
 import dataclasses
 import enum
+import functools
 import secrets
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -19,8 +20,9 @@ import asyncssh
 
 from failoverd.core.facts.cluster import BECOME, HOST_PROGRAM, NO_HOST_PROGRAM, Outcome
 from failoverd.core.facts.evidence import CommandRun
-from failoverd.core.facts.values import NodeName
+from failoverd.core.facts.values import Instant, NodeName
 from failoverd.host_program.program import program
+from failoverd.transport.budget import HostBudget, Lane
 from failoverd.transport.error_outcomes import Failure
 from failoverd.transport.host_streams import Exchange, read_answer
 from failoverd.transport.postgres import Monotonic
@@ -65,6 +67,12 @@ class HostExit(enum.IntEnum):
     NO_SEGMENT = 19
     """The WAL segment that the data should be appended to does not exist."""
 
+
+LATE_S = 20.0
+"""How long a call in a lane may go on after its caller has given up. The host then kills it."""
+
+TURN_S = 30.0
+"""How long routine work waits for its turn, in addition to its timeout."""
 
 OUTPUT_LIMIT = 4096
 DIGITS = 18
@@ -138,6 +146,69 @@ class Host(abc.ABC):
         self._node = node
         self._monotonic = monotonic
         self._become = become
+        self.budget = HostBudget()
+        self._in_lane: dict[Lane, asyncio.Task[HostAnswer]] = {}
+
+    async def call_in_turn(
+        self,
+        verb: str,
+        arguments: Mapping[str, str],
+        *,
+        timeout_s: float,
+        lane: Lane = Lane.ROUTINE,
+        patience_s: float = 0.0,
+    ) -> HostAnswer:
+        """Run an operation that may safely end late, after the previous one in its lane.
+
+        If the host has got the request, the caller waits for up to `patience_s`. After a timeout
+        the call goes on and keeps its lane, because ending it would cost a new SSH login.
+        """
+        began, turn = self._monotonic(), self.budget.turns[lane]
+        try:
+            async with asyncio.timeout(TURN_S if lane is Lane.ROUTINE else timeout_s):
+                await turn.acquire()
+        except TimeoutError:
+            return self._give_up(lane, Call(self._node, verb, arguments, ""), began)
+        if lane is Lane.ROUTINE:
+            began = self._monotonic()
+        task = asyncio.create_task(self.call(verb, arguments, timeout_s=timeout_s + LATE_S))
+        self._in_lane[lane] = task
+        task.add_done_callback(functools.partial(self._end_turn, lane, verb))
+        await asyncio.wait({task}, timeout=began + timeout_s - self._monotonic())
+        if not task.done() and patience_s > timeout_s and self._is_delivered():
+            await asyncio.wait({task}, timeout=began + patience_s - self._monotonic())
+        if task.done() and not task.cancelled():
+            return task.result()
+        return self._give_up(lane, Call(self._node, verb, arguments, ""), began)
+
+    def _give_up(self, lane: Lane, call: Call, began: Instant) -> HostAnswer:
+        self.budget.pace.note_timeout()
+        if (running := self._in_lane.get(lane)) and self._is_delivered():
+            self.budget.overdue.add(lane)
+            self._note_overdue()
+        elif running:
+            running.cancel()
+        return call.failed(self._why(TimeoutError()), self._monotonic() - began)
+
+    def _end_turn(self, lane: Lane, verb: str, task: asyncio.Task[HostAnswer]) -> None:
+        del self._in_lane[lane]
+        self.budget.turns[lane].release()
+        is_late = lane in self.budget.overdue
+        self.budget.overdue.discard(lane)
+        if task.cancelled() or task.exception() or task.result().outcome is not Outcome.OK:
+            return
+        duration_s, now = task.result().run.duration_s, self._monotonic()
+        if is_late:
+            self.budget.note_late_answer(lane, duration_s, now)
+        if verb == "status":
+            self.budget.note_probe(duration_s, now)
+
+    def _is_delivered(self) -> bool:
+        """Return whether the host has got the calls in progress, so that it is slow, not lost."""
+        return True
+
+    def _note_overdue(self) -> None:  # noqa: B027  # optional for subclasses
+        """Keep actions from waiting for whatever delays the calls in progress."""
 
     async def call(
         self,
@@ -195,8 +266,12 @@ class Host(abc.ABC):
     def _why(self, error: Exception) -> Failure:
         """Classify an error that prevented a reply."""
 
-    @abc.abstractmethod
-    async def close(self) -> None: ...
+    async def close(self) -> None:
+        """End the calls that nobody waits for."""
+        if running := set(self._in_lane.values()):
+            for task in running:
+                task.cancel()
+            await asyncio.wait(running)
 
 
 @dataclass(frozen=True, slots=True)

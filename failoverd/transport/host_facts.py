@@ -2,7 +2,19 @@
 
 from __future__ import annotations
 
-from failoverd.core.facts.cluster import ControlState, GateState, Guard, HostFacts, Outcome
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from failoverd.core.facts.cluster import (
+    ControlState,
+    GateState,
+    Guard,
+    HostFacts,
+    LockSession,
+    LockWait,
+    Outcome,
+)
 from failoverd.core.facts.derived import Derived
 from failoverd.core.facts.safeguards import Safeguard
 from failoverd.core.facts.values import (
@@ -13,6 +25,7 @@ from failoverd.core.facts.values import (
     Timeline,
     TimelineHistory,
 )
+from failoverd.text import visible
 from failoverd.transport.host import HostAnswer
 
 
@@ -68,8 +81,31 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             is_host_shutting_down=answer.field("shutting_down") == "yes",
             guard_predates_boot=answer.field("guard_predates_boot") == "yes",
             is_responder_open={"open": True, "closed": False}.get(answer.field("responder")),
+            logins_wait=answer.field("logins_wait") == "yes",
+            lock_wait=_lock_wait_in(answer),
+            wal_written=answer.number("wal_written"),
         )
     except (ValueError, LookupError):
+        return None
+
+
+def lock_wait(row: Mapping[str, Any]) -> LockWait | None:
+    """Parse the row of the query `LOCK_WAIT`. Return None if no login waits."""
+
+    def session(prefix: str) -> LockSession | None:
+        if row.get(f"{prefix}pid") is None:
+            return None
+        statement = " ".join(visible(str(row[f"{prefix}statement"])).split()).rstrip(";")
+        return LockSession(int(row[f"{prefix}pid"]), statement, bool(row[f"{prefix}is_idle"]))
+
+    first = session("")
+    return None if first is None else LockWait(first, session("blocker_"))
+
+
+def _lock_wait_in(answer: HostAnswer) -> LockWait | None:
+    try:
+        return lock_wait(json.loads(answer.field("lock_wait") or "{}"))
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
         return None
 
 

@@ -164,6 +164,3 @@ class LocalHost(Host):
             return Failure(Outcome.TIMED_OUT, "timed out")
         is_local_fault = isinstance(error, OSError)
         return Failure(Outcome.OUR_FAULT if is_local_fault else Outcome.UNKNOWN, str(error))
-
-    async def close(self) -> None:
-        """Do nothing, because no connection is kept open."""

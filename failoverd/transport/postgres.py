@@ -1,8 +1,9 @@
 """A single PostgreSQL session with its own settings, a timeout on every operation, and no pool.
 
 Only asyncio's timeout is used for statements; asyncpg's would add a second timer to every probe.
-After a timeout the session is terminated and never reused: asyncpg cancels the statement through a
-second connection in the background, and what the first one would still return is unknown.
+After a timeout the session is terminated and never reused, so that nothing more is sent late. A
+probe's session is the exception: a new login would cost a slow server far more than the statement,
+which therefore stays in flight. Either way, the server's budget counts it (budget.py).
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import functools
 import hashlib
 import ssl
 import struct
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -27,10 +28,12 @@ from cryptography import x509
 from failoverd.config.accepted_secrets import ACCEPTED
 from failoverd.config.certificates import RenewedContext, verifying_context
 from failoverd.config.files import SecretMissing
-from failoverd.core.facts.cluster import CANNOT_FORK, SPOKE, Look, Outcome
+from failoverd.core.facts.cluster import CANNOT_FORK, SPOKE, UNANSWERED, Look, Outcome
 from failoverd.core.facts.values import Instant, WallTime
 from failoverd.transport.addresses import require_address
+from failoverd.transport.budget import Purpose, Request, ServerBudget
 from failoverd.transport.error_outcomes import Failure, sql_outcome
+from failoverd.transport.wire import Wire, WiringLoop
 
 HAS_STATISTICS = (
     "not exists (select from pg_settings where name = 'track_counts' and source = 'override')"
@@ -63,6 +66,9 @@ SETTINGS = {
 
 `default_transaction_read_only` is left alone because the probe reports it.
 """
+
+ROUTINE_SETTINGS = {**SETTINGS, "lock_timeout": "50ms"}
+"""The settings of probes and checks. Any statement needs the catalogs if its caches were reset."""
 
 FIRST_WITH_TRANSACTION_TIMEOUT = 17
 
@@ -214,6 +220,7 @@ class SqlAddress:
     sslkey: Path | None = None
     login: str = ""
     """The name under which the daemon remembers an accepted password, or "" if it does not."""
+    budget: ServerBudget = field(default_factory=ServerBudget, compare=False, repr=False)
 
     def tls(self) -> Any:
         """Return the value for asyncpg's `ssl` argument: an sslmode name or a TLS context.
@@ -266,14 +273,30 @@ class SqlAnswer:
         return self.look.code
 
 
+class _Turn(asyncio.Lock):
+    """The right to run a statement in a session."""
+
+    request: Request | None = None
+    """The statement that the server has not answered yet."""
+    task: asyncio.Task[Any] | None = None
+
+
 class SqlSession:
     """A connection that is either usable or closed, never in an unknown state."""
 
-    def __init__(self, connection: asyncpg.Connection[Any], monotonic: Monotonic) -> None:
+    def __init__(
+        self,
+        connection: asyncpg.Connection[Any],
+        monotonic: Monotonic,
+        budget: ServerBudget | None = None,
+        purpose: Purpose = Purpose.ACTION,
+    ) -> None:
         self._connection = connection
         self._monotonic = monotonic
+        self._budget, self._purpose = budget or ServerBudget(), purpose
+        self._wire = Wire(getattr(connection, "_transport", None))
         self._prepared: dict[str, Any] = {}
-        self._turn = asyncio.Lock()
+        self._turn = _Turn()
         self._is_borrowed = False
 
     def borrowed(self) -> SqlSession:
@@ -281,13 +304,18 @@ class SqlSession:
 
         Closing the handle leaves the connection open.
         """
-        other = SqlSession(self._connection, self._monotonic)
+        other = SqlSession(self._connection, self._monotonic, self._budget)
         other._turn, other._prepared, other._is_borrowed = self._turn, self._prepared, True
         return other
 
     @property
     def usable(self) -> bool:
         return not self._connection.is_closed()
+
+    @property
+    def is_delivered(self) -> bool:
+        """Whether the server's host acknowledges what is sent, so that it is not lost."""
+        return self._wire.is_delivered
 
     def certificate_ends_at(self) -> WallTime | None:
         """Return the expiry time of the server's certificate, or None without TLS."""
@@ -309,15 +337,17 @@ class SqlSession:
 
     async def row(self, statement: str, *arguments: object, timeout_s: float) -> SqlAnswer:
         """Run a statement and return its first row."""
-        return await self._execute(self._connection.fetchrow(statement, *arguments), timeout_s)
+        query = functools.partial(self._connection.fetchrow, statement, *arguments)
+        return await self._execute(statement, query, timeout_s)
 
     async def again(self, statement: str, *, timeout_s: float) -> SqlAnswer:
         """Run a frequently used statement, prepared only once, and return its first row."""
-        return await self._execute(self._prepared_row(statement), timeout_s)
+        query = functools.partial(self._prepared_row, statement)
+        return await self._execute(statement, query, timeout_s)
 
     async def run(self, script: str, *, timeout_s: float) -> SqlAnswer:
         """Run several statements as one simple query, discarding their results."""
-        return await self._execute(self._run_script(script), timeout_s)
+        return await self._execute(script, functools.partial(self._run_script, script), timeout_s)
 
     async def _prepared_row(self, statement: str) -> asyncpg.Record | None:
         """Fetch a row using a named prepared statement; asyncpg would reparse an unnamed one.
@@ -340,35 +370,68 @@ class SqlSession:
     async def _run_script(self, script: str) -> None:
         await self._connection.execute(script)
 
-    async def _execute(
-        self, query: Coroutine[Any, Any, asyncpg.Record | None], timeout_s: float
-    ) -> SqlAnswer:
+    async def _execute(self, statement: str, query: _Query, timeout_s: float) -> SqlAnswer:
         """Run a query, after waiting for any other query on this connection to finish.
 
         A timeout during that wait does not close the session.
         """
-        began, begun = self._monotonic(), False
+        began, begun, is_kept = self._monotonic(), False, self._purpose is Purpose.PROBE
+        limit = _timeout(timeout_s, self._purpose, self._budget, self._wire)
         try:
-            async with asyncio.timeout(timeout_s), self._turn:
+            async with limit:
+                await self._turn.acquire()
                 begun = True
-                row = await query
+                row = await (self._run_kept if is_kept else self._run)(statement, query)
         except Exception as error:  # noqa: BLE001  # sql_outcome classifies every error
             failure = sql_outcome(error, connecting=False)
-            if begun and failure.outcome in _SESSION_IS_OVER:
+            if is_kept and isinstance(error, TimeoutError) and self.is_delivered:
+                self._wire.watch_closely()
+            elif (begun or is_kept) and failure.outcome in _SESSION_IS_OVER:
                 self.terminate()
             return SqlAnswer(_failed(failure, began, self._monotonic()))
         except asyncio.CancelledError:
-            # The session's owner must not receive the result of this cancelled query.
-            if begun and self._is_borrowed:
-                self.terminate()
+            if begun and not is_kept:
+                self.terminate()  # Nobody else may receive the result of this query.
             raise
-        finally:
-            query.close()
         columns = {} if row is None else dict(row.items())
         return SqlAnswer(Look(Outcome.OK, began, self._monotonic()), columns)
 
+    async def _run(self, statement: str, query: _Query) -> asyncpg.Record | None:
+        """Run a query, and end the turn. A cancelled one stays noted as unanswered."""
+        self._turn.request = Request(self._monotonic(), statement)
+        try:
+            row = await query()
+        except Exception:
+            self._turn.request = None
+            raise
+        finally:
+            self._turn.release()
+        self._turn.request = None
+        return row
+
+    async def _run_kept(self, statement: str, query: _Query) -> asyncpg.Record | None:
+        """Run a query that goes on if its caller gives up. The next caller waits for it."""
+        request = Request(self._monotonic(), statement)
+        task = asyncio.create_task(self._run(statement, query))
+        self._turn.task = task
+        try:
+            await asyncio.wait({task})
+        except asyncio.CancelledError:
+            task.add_done_callback(functools.partial(self._note_late_end, request))
+            raise
+        return task.result()
+
+    def _note_late_end(self, request: Request, task: asyncio.Task[Any]) -> None:
+        if not task.cancelled() and task.exception() is None:
+            self._budget.note_late_answer(request, self._monotonic())
+        elif self.usable and self._connection.is_in_transaction():
+            self.terminate()  # Nobody is there to roll the failed script back.
+
     def terminate(self) -> None:
-        """Drop the connection immediately, without waiting or leaving a task behind."""
+        """Drop the connection immediately. The budget counts a statement that is still running."""
+        request, self._turn.request = self._turn.request, None
+        if request is not None:
+            _abandon(request, self._wire, self._budget, self._monotonic)
         with contextlib.suppress(Exception):
             self._connection.terminate()
 
@@ -376,11 +439,62 @@ class SqlSession:
         """Close the connection gracefully, or drop it if the server does not respond."""
         if self._is_borrowed:
             return
+        if self._turn.request is not None:
+            self.terminate()
+            return
         try:
             async with asyncio.timeout(timeout_s):
                 await self._connection.close(timeout=timeout_s)
         except Exception:  # noqa: BLE001  # it ends up closed either way
             self.terminate()
+
+
+_Query = Callable[[], Coroutine[Any, Any, asyncpg.Record | None]]
+
+ROUTINE = (Purpose.PROBE, Purpose.CHECK)
+
+
+def _abandon(request: Request, wire: Wire, budget: ServerBudget, monotonic: Monotonic) -> None:
+    """Count a request until the server lets go of it, unless it never got there."""
+
+    def on_end(has_answered: bool) -> None:  # noqa: FBT001
+        if has_answered:
+            budget.note_late_answer(request, monotonic())
+        budget.release(request)
+
+    if wire.abandon(on_end):
+        budget.abandon(request)
+
+
+def _timeout(
+    timeout_s: float, purpose: Purpose, budget: ServerBudget, wire: Wire
+) -> contextlib.AbstractAsyncContextManager[object]:
+    """Return the timeout of a login or statement. Routine work gives a slow server more time."""
+    longer_s = budget.pace.timeout_s(timeout_s) if purpose in ROUTINE else timeout_s
+    if longer_s <= timeout_s:
+        return asyncio.timeout(timeout_s)
+    return _extensible_timeout(timeout_s, longer_s, budget, wire)
+
+
+@contextlib.asynccontextmanager
+async def _extensible_timeout(
+    timeout_s: float, longer_s: float, budget: ServerBudget, wire: Wire
+) -> AsyncIterator[None]:
+    """Time out after `longer_s`, or already after `timeout_s` if the host may be lost."""
+    loop = asyncio.get_running_loop()
+
+    def check_host() -> None:
+        if wire.is_delivered or budget.is_stalled:
+            wire.watch_closely()
+        elif not limit.expired():
+            limit.reschedule(loop.time())
+
+    async with asyncio.timeout(longer_s) as limit:
+        timer = loop.call_later(timeout_s, check_host)
+        try:
+            yield
+        finally:
+            timer.cancel()
 
 
 _MAYBE_TLS_MISMATCH = {(Outcome.MISCONFIGURED, code) for code in ("", "28000")}
@@ -402,6 +516,13 @@ _SESSION_IS_OVER = frozenset(
 )
 
 
+@dataclass(frozen=True, slots=True)
+class _Login:
+    monotonic: Monotonic
+    purpose: Purpose
+    logs_in: bool = True
+
+
 async def connect(
     address: SqlAddress,
     monotonic: Monotonic,
@@ -409,8 +530,12 @@ async def connect(
     like: SqlSession | None = None,
     *,
     logs_in: bool = True,
+    purpose: Purpose = Purpose.ACTION,
 ) -> tuple[Look, SqlSession | None]:
     """Open a new session within `timeout_s`. Return the outcome and the session, if any.
+
+    That includes the wait until the server's budget admits a login for this `purpose`. A timeout
+    has the code UNANSWERED if the host has accepted the connection, or the one that it waited for.
 
     Building a TLS context takes as long as the rest of the connection. To save that time, pass an
     existing session as `like`. The new session then reuses its TLS context, or uses no TLS if it
@@ -423,7 +548,7 @@ async def connect(
 
     If the password's file was replaced, the password that the server last accepted is tried too.
     """
-    configured = None
+    configured, login = None, _Login(monotonic, purpose, logs_in)
     if address.login:
         with contextlib.suppress(SecretMissing):
             configured = address.password()
@@ -431,7 +556,7 @@ async def connect(
     for password in ACCEPTED.candidates(address.login, configured):
         attempt = replace(address, password=functools.partial(str, password))
         remaining_s = timeout_s - (monotonic() - began)
-        look, session = await _connect(attempt, monotonic, remaining_s, like, logs_in=logs_in)
+        look, session = await _connect(attempt, login, remaining_s, like)
         if session is not None:
             ACCEPTED.note_accepted(address.login, password)
         if not look.code.startswith(INVALID_AUTHORIZATION):
@@ -441,50 +566,70 @@ async def connect(
         refusal = look
     if refusal is not None:
         return refusal, None
-    return await _connect(address, monotonic, timeout_s, like, logs_in=logs_in)
+    return await _connect(address, login, timeout_s, like)
 
 
 async def _connect(
-    address: SqlAddress,
-    monotonic: Monotonic,
-    timeout_s: float,
-    like: SqlSession | None = None,
-    *,
-    logs_in: bool = True,
+    address: SqlAddress, login: _Login, timeout_s: float, like: SqlSession | None = None
 ) -> tuple[Look, SqlSession | None]:
     if address.sslcert is not None:
         like = None
+    monotonic, whole_login = login.monotonic, replace(login, logs_in=True)
     began, may_be_plain = monotonic(), like is not None and address.sslmode == "prefer"
     try:
         password = address.password()
         tls = (like and like.tls) or (not may_be_plain and address.tls())
     except Exception as error:  # noqa: BLE001  # any error here is a problem with a local file
         return Look(Outcome.OUR_FAULT, began, monotonic(), str(error)), None
-    token = _LOGS_IN.set(logs_in)
+    token, wire = _LOGS_IN.set(login.logs_in), Wire()
     try:
-        deadline = asyncio.get_running_loop().time() + timeout_s
         await require_address(address.host, timeout_s)
-        async with asyncio.timeout_at(deadline):
-            connection = await _open_connection(address, password, tls)
+        left_s = timeout_s - (monotonic() - began)
+        settings = ROUTINE_SETTINGS if login.purpose in ROUTINE else SETTINGS
+        async with (
+            _timeout(left_s, login.purpose, address.budget, wire),
+            login_turn(address.budget, login.purpose, wire, monotonic),
+        ):
+            connection = await _open_connection(address, password, tls, settings, wire)
     except _PasswordPromptError:
         return Look(Outcome.OK, began, monotonic(), "the server asked for the password"), None
     except Exception as error:  # noqa: BLE001  # sql_outcome classifies every error
         look = _failed(sql_outcome(error, connecting=True), began, monotonic())
+        if look.outcome is Outcome.TIMED_OUT and address.budget.is_stalled:
+            return replace(look, code=UNANSWERED), None
+        remaining_s = timeout_s - (look.ended_at - began)
         if address.sslcert is not None and look.outcome is Outcome.LOST:
-            remaining_s = timeout_s - (look.ended_at - began)
-            return await _blame_client_certificate(address, look, monotonic, remaining_s), None
+            return await _blame_client_certificate(address, look, whole_login, remaining_s), None
         if like is None or (look.outcome, look.code) not in _MAYBE_TLS_MISMATCH:
             return look, None
-        again, session = await _connect(address, monotonic, timeout_s - (look.ended_at - began))
+        again, session = await _connect(address, whole_login, remaining_s)
         # The first rejection shows that the server is alive, even if the retry ran out of time.
         return (again if again.outcome in SPOKE else look), session
     finally:
         _LOGS_IN.reset(token)
-    return Look(Outcome.OK, began, monotonic()), SqlSession(connection, monotonic)
+    session = SqlSession(connection, monotonic, address.budget, login.purpose)
+    return Look(Outcome.OK, began, monotonic()), session
+
+
+@contextlib.asynccontextmanager
+async def login_turn(
+    budget: ServerBudget, purpose: Purpose, wire: Wire, monotonic: Monotonic
+) -> AsyncIterator[None]:
+    """Wait until the budget admits a login, and keep counting it if the block is cancelled."""
+    while not budget.admits(purpose, monotonic()):
+        await budget.next_change()
+    request = budget.begin_login(monotonic())
+    try:
+        yield
+    except asyncio.CancelledError:
+        _abandon(request, wire, budget, monotonic)
+        raise
+    finally:
+        budget.end_login(request)
 
 
 async def _blame_client_certificate(
-    address: SqlAddress, lost: Look, monotonic: Monotonic, timeout_s: float
+    address: SqlAddress, lost: Look, login: _Login, timeout_s: float
 ) -> Look:
     """Find out whether a connection was lost because the server rejected our certificate.
 
@@ -493,7 +638,7 @@ async def _blame_client_certificate(
     """
     mode = "require" if address.sslmode == "prefer" else address.sslmode
     without = replace(address, sslmode=mode, sslcert=None, sslkey=None)
-    again, session = await _connect(without, monotonic, timeout_s)
+    again, session = await _connect(without, login, timeout_s)
     if session is not None:
         await session.close()
     if again.outcome in (Outcome.OK, Outcome.MISCONFIGURED):
@@ -506,11 +651,11 @@ async def _blame_client_certificate(
 
 
 async def _open_connection(
-    address: SqlAddress, password: str | None, tls: Any
+    address: SqlAddress, password: str | None, tls: Any, settings: Mapping[str, str], wire: Wire
 ) -> asyncpg.Connection[Any]:
-    """Connect with SETTINGS as startup parameters, or use SET if a pooler rejects them."""
+    """Connect with the settings as startup parameters, or use SET if a pooler rejects them."""
 
-    async def attempt(settings: Mapping[str, str]) -> asyncpg.Connection[Any]:
+    async def attempt(parameters: Mapping[str, str]) -> asyncpg.Connection[Any]:
         return await asyncpg.connect(
             host=address.host,
             port=address.port,
@@ -520,14 +665,15 @@ async def _open_connection(
             ssl=tls,
             timeout=cast("float", None),  # The caller has one. The stubs do not allow None.
             statement_cache_size=0,
-            server_settings={"application_name": address.application_name, **settings},
+            server_settings={"application_name": address.application_name, **parameters},
+            loop=cast("asyncio.AbstractEventLoop", WiringLoop(wire)),
         )
 
     try:
-        connection, statements = await attempt(SETTINGS), ""
+        connection, statements = await attempt(settings), ""
     except asyncpg.ProtocolViolationError:  # PgBouncer: "unsupported startup parameter"
         connection = await attempt({})
-        statements = "".join(f"set {name} = {_value_for_set(name)};" for name in SETTINGS)
+        statements = "".join(_set_statement(*setting) for setting in settings.items())
     # This cannot be a startup parameter, because an older server would refuse the connection.
     if connection.get_server_version().major >= FIRST_WITH_TRANSACTION_TIMEOUT:
         statements = f"set transaction_timeout = 0;{statements}"
@@ -540,9 +686,9 @@ async def _open_connection(
     return connection
 
 
-def _value_for_set(name: str) -> str:
-    """Format a setting's value for SET. search_path is a list, so it is not quoted."""
-    return SETTINGS[name] if name == "search_path" else f"'{SETTINGS[name]}'"
+def _set_statement(name: str, value: str) -> str:
+    """Return the SET for a setting. search_path is a list, so it is not quoted."""
+    return f"set {name} = {value};" if name == "search_path" else f"set {name} = '{value}';"
 
 
 def _failed(failure: Failure, began: Instant, ended: Instant) -> Look:

@@ -2,7 +2,8 @@
 
 If the connection dies, a command has no exit status and raises nothing. Its outcome is then
 unknown, never success. After a timeout, the next call opens a new connection, because a hung sshd
-would not answer that call either. Calls in progress keep the old connection until they end.
+would not answer that call either. Calls in progress keep the old connection until they end, and
+one that ends well makes it usable again.
 
 The number of idle connections is limited across all clusters. A call never waits because of that
 limit: its connection is opened, and the surplus is closed later. The connections of a cluster with
@@ -35,6 +36,7 @@ from failoverd.transport.host import Host, HostAnswer, Priority
 from failoverd.transport.host_keys import load_known_hosts
 from failoverd.transport.host_streams import Exchange, Reader, Writer, read_answer
 from failoverd.transport.postgres import Monotonic
+from failoverd.transport.wire import Wire
 
 KEPT_S = 5.0
 """An SSH connection that was used within this many seconds does not count as idle."""
@@ -172,6 +174,8 @@ class _Line:
     dropped: bool = False
     served: bool = False
     """True once a session has run on this connection."""
+    is_overdue: bool = False
+    """Whether a call is late, so that sshd may be hung. New calls then use another connection."""
 
     @property
     def usable(self) -> bool:
@@ -259,6 +263,13 @@ class SshHost(Host):
     def _why(self, error: Exception) -> Failure:
         return ssh_outcome(error)
 
+    def _is_delivered(self) -> bool:
+        return any(Wire(line.connection).is_delivered for line in self._open if line.calls)
+
+    def _note_overdue(self) -> None:
+        for line in self._open:
+            line.is_overdue = bool(line.calls)
+
     def set_priority(self, priority: Priority) -> None:
         """Set the priority in the pool. For an incident, reopen a connection that it has closed."""
         self.priority = priority
@@ -318,8 +329,9 @@ class SshHost(Host):
                         await process.wait_closed()
                     finally:
                         process.close()
-                    line.served = True
-                    line.dropped = line.dropped or process.exit_status is None
+                    is_replaced = line.is_overdue and self._free_connection() is not None
+                    line.served, line.is_overdue = True, False
+                    line.dropped = line.dropped or is_replaced or process.exit_status is None
                     return process.exit_status, output
 
     @contextlib.asynccontextmanager
@@ -346,6 +358,7 @@ class SshHost(Host):
         finally:
             line.calls -= 1
             if not line.calls:
+                line.is_overdue = False
                 line.connection.set_keepalive(0)
             if line.dropped and not line.calls:
                 line.connection.abort()
@@ -367,8 +380,8 @@ class SshHost(Host):
 
     def _free_connection(self) -> _Line | None:
         self._open = [line for line in self._open if line.usable or line.calls]
-        free = (line for line in self._open if line.usable and line.calls < self._max_calls)
-        return next(free, None)
+        prompt = (line for line in self._open if line.usable and not line.is_overdue)
+        return next((line for line in prompt if line.calls < self._max_calls), None)
 
     def is_idle(self, now: Instant) -> bool:
         """Return whether the pool may close this host's connections."""
@@ -483,6 +496,7 @@ class SshHost(Host):
 
     async def close(self) -> None:
         """Close all shells and connections, within about two seconds."""
+        await super().close()
         while self._ahead:
             self._ahead.popitem()[1].cancel()
         attempt = self._attempt

@@ -170,9 +170,24 @@ def busy(view: PrimaryView) -> bool:
         return True
     doubt = view.memory.doubt
     is_suspended = doubt is not None and doubt.stopped_at is not None
-    if is_suspended or not is_overloaded(view.memory.overload, view.primary):
+    if is_suspended:
+        return False
+    if view.primary.logins_wait or is_slow_but_alive(view.primary, view.memory):
+        return True
+    if not is_overloaded(view.memory.overload, view.primary):
         return False
     return not partitioned(view) and ((hung(view) and connections_hang(view)) or unreachable(view))
+
+
+def is_slow_but_alive(primary: NodeReport, memory: Memory) -> bool:
+    """Return whether the primary's timeouts are those of a slow server that shows signs of life."""
+    return primary.is_merely_late and not memory.failed_rounds
+
+
+def still_works(view: PrimaryView) -> bool:
+    """Return whether a standby hears from the primary, or its host shows new WAL."""
+    doubt = view.memory.doubt
+    return somebody_hears(view) or (doubt is not None and doubt.is_writing)
 
 
 def recovering(view: PrimaryView) -> bool:
@@ -259,7 +274,7 @@ def connections_hang(view: PrimaryView) -> bool:
 def half_hung(view: PrimaryView) -> bool:
     if view.primary.fresh.code == CANNOT_FORK:
         return True  # The sessions that applications already have keep working.
-    return connections_hang(view) and (view.primary.held.ok or somebody_hears(view))
+    return connections_hang(view) and (view.primary.held.ok or still_works(view))
 
 
 def hung(view: PrimaryView) -> bool:
@@ -269,7 +284,7 @@ def hung(view: PrimaryView) -> bool:
     is alive is not a hang: the server is listening elsewhere.
     """
     facts = view.host
-    if facts is None or not facts.processes or not sql_is_silent(view) or somebody_hears(view):
+    if facts is None or not facts.processes or not sql_is_silent(view) or still_works(view):
         return False
     orphans = not facts.listener and facts.postmaster_pid not in dict(facts.processes)
     return connections_hang(view) or orphans

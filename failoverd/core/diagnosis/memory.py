@@ -99,6 +99,10 @@ class Doubt:
     """Since when the host has shown no process of the server, or None if it may still write."""
     stopped_at: Instant | None = stored(None, added=True)
     """Since when the host has shown every process of the server stopped by a signal."""
+    wal_written: int | None = stored(None, added=True)
+    """When the host last showed a WAL file as modified, by its own clock."""
+    is_writing: bool = stored(False, added=True)
+    """Whether that time has changed since the previous round."""
 
     @property
     def heard_after(self) -> Instant:

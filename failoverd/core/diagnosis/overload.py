@@ -10,11 +10,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from failoverd.core.facts.cluster import ClusterView, Look, NodeReport, Outcome
+from failoverd.core.facts.cluster import UNANSWERED, ClusterView, Look, NodeReport, Outcome
 from failoverd.core.facts.values import Instant, Lsn
-
-UNANSWERED = "unanswered"
-"""Failure code of a timeout: the host accepted the connection, but the server was silent."""
 
 OVERLOADED_SILENCE_S = 30.0
 """How long an overloaded primary may be silent before it counts as hung."""

@@ -2,7 +2,7 @@
 
 A primary counts as silent only after enough failed rounds *and* enough time since its last sign of
 life. A sign of life is any answer from PostgreSQL, whether it went to this daemon, a standby, the
-host or another daemon.
+host or another daemon, and however late it arrived. New WAL on the primary's disk is one too.
 
 Other daemons of the same cluster report what they see. If one of them reaches the primary, there is
 no failover. Before the primary is declared unreachable, every daemon that monitors it must report,
@@ -92,6 +92,9 @@ def _signs_of_life(
     """Return when we, the standbys, the host and other daemons last heard from the primary."""
     looks = [primary.held, primary.fresh, primary.host.local_socket]
     proofs = [look.ended_at for look in looks if look.outcome in SPOKE]
+    proofs += filter(None, [primary.late_answer_at])
+    if memory.doubt is not None and _has_written_since(memory.doubt, primary):
+        proofs.append(memory.doubt.began_at)
     others = view.daemons.values()
     proofs += [
         daemon.looked_at for daemon in others if daemon.heard and daemon.primary == primary.name
@@ -99,6 +102,14 @@ def _signs_of_life(
     standbys = view.others(primary.name)
     heard = (last_heard_by(report, primary, memory, policy) for report in standbys)
     return [*proofs, *(at for at in heard if at is not None)]
+
+
+def _has_written_since(doubt: Doubt, primary: NodeReport) -> bool:
+    """Return whether the host shows WAL that was written after the previous failed round."""
+    facts = primary.current_host_facts
+    if facts is None or None in (facts.wal_written, doubt.wal_written):
+        return False
+    return facts.wal_written != doubt.wal_written
 
 
 def last_heard_by(
@@ -158,4 +169,6 @@ def _add_failed_round(memory: Memory, primary: NodeReport, view: ClusterView) ->
         positions=positions,
         dead_at=dead_at,
         stopped_at=stopped_at,
+        wal_written=(facts and facts.wal_written) or before.wal_written,
+        is_writing=_has_written_since(before, primary),
     )

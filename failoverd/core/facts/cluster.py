@@ -152,6 +152,9 @@ This happens only if that program is installed as the forced command of the daem
 NO_DATA_DIR = "no_data_dir"
 """Failure code: the host answers, but the data directory is missing or empty."""
 
+UNANSWERED = "unanswered"
+"""Failure code of a timeout: the host accepted the connection, but the server was silent."""
+
 CANNOT_FORK = "53F00"
 """Failure code: the postmaster could not start a process for the connection.
 
@@ -214,6 +217,24 @@ class SyncBypass:
     def skips_flush(self) -> bool:
         """Return whether a commit does not even wait for the primary's own disk."""
         return self.value not in ("local", "remote_write")
+
+
+@dataclass(frozen=True, slots=True)
+class LockSession:
+    """A session that holds or awaits a lock. The `pid` of a prepared transaction is 0."""
+
+    pid: int
+    statement: str
+    """The beginning of its latest statement, up to the first literal, which may be a secret."""
+    is_idle: bool
+
+
+@dataclass(frozen=True, slots=True)
+class LockWait:
+    """The session for whose lock logins wait, and the one that it waits for in turn, if any."""
+
+    session: LockSession
+    blocker: LockSession | None
 
 
 @dataclass(frozen=True)
@@ -309,6 +330,8 @@ class ServerFacts:
     """Whether the host's watcher has a session."""
     is_host_shutting_down: bool = stored(False, added=True)
     """Whether the host is announcing its shutdown in a session (rule 34)."""
+    lock_wait: LockWait | None = stored(None, added=True)
+    """What logins wait for. It is looked for only after one has timed out."""
 
     @property
     def is_unused(self) -> bool:
@@ -445,6 +468,12 @@ class HostFacts:
 
     It is None if the host program is too old to let a daemon claim epoch 0.
     """
+    logins_wait: bool = stored(False, added=True)
+    """Whether a process title shows a login that waits for a lock."""
+    lock_wait: LockWait | None = stored(None, added=True)
+    """What they wait for, if a login to another database could tell."""
+    wal_written: int | None = stored(None, added=True)
+    """When a WAL file was last modified, in Unix seconds. It is read only on a suspicion."""
 
     @property
     def log_quote(self) -> str:
@@ -525,6 +554,10 @@ class NodeReport:
 
     They are detected only if the configuration omits them.
     """
+    is_slow: bool = stored(False, added=True)
+    """Whether several of the server's recent answers were slow."""
+    late_answer_at: Instant | None = stored(None, added=True)
+    """When the server answered a request that had timed out, if it has since the previous round."""
 
     @property
     def host_of_now(self) -> bool:
@@ -591,6 +624,27 @@ class NodeReport:
     def is_shutting_down(self) -> bool:
         """Return whether a shutdown keeps new sessions out. Open ones may still commit."""
         return self.fresh.outcome is Outcome.SHUTTING_DOWN
+
+    @property
+    def lock_wait(self) -> LockWait | None:
+        """Return what logins wait for, if this round has shown it."""
+        facts, by_sql = self.current_host_facts, self.server.lock_wait if self.server else None
+        return by_sql or (facts.lock_wait if facts else None)
+
+    @property
+    def logins_wait(self) -> bool:
+        """Return whether a new connection has timed out while logins were waiting for a lock."""
+        if self.fresh.code != UNANSWERED:
+            return False
+        facts = self.current_host_facts
+        return self.lock_wait is not None or (facts is not None and facts.logins_wait)
+
+    @property
+    def is_merely_late(self) -> bool:
+        """Return whether a slow server has failed this round only by timeouts, if at all."""
+        is_accepted = self.fresh.ok or self.fresh.code == UNANSWERED
+        was_kept = self.held.outcome in (Outcome.OK, Outcome.TIMED_OUT, Outcome.NOT_TRIED)
+        return self.is_slow and is_accepted and was_kept
 
     @property
     def is_standby(self) -> bool:

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from failoverd.core.diagnosis.calibration import calibrated_host
 from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis
-from failoverd.core.facts.cluster import GateState, HostFacts, Look, Outcome
+from failoverd.core.facts.cluster import GateState, HostFacts, LockSession, LockWait, Look, Outcome
 from failoverd.core.failover.crash_restart_safety import (
     DownCause,
     down_cause,
@@ -49,6 +49,8 @@ def repair_running_primary(plan: StepPlan) -> StepPlan:
         return StepPlan(machine, plan.now, plan.policy).then(
             f"{primary} has no free connection", step
         )
+    if diagnosis is Diagnosis.BUSY and report.logins_wait:
+        return _end_lock_wait(StepPlan(machine, plan.now, plan.policy), report.lock_wait)
     takeover = best_takeover(plan)
     if _can_be_killed(plan) and (takeover is None or exceeds_limits(takeover)):
         return _killed_and_started(plan)
@@ -66,6 +68,36 @@ def repair_running_primary(plan: StepPlan) -> StepPlan:
     step = NextStep(Action.REPAIR_SERVER, summary, primary, detail=detail.rstrip())
     plan = without_silent_successors(plan).then("no standby can take over", step)
     return with_receivers(plan, primary)
+
+
+def _end_lock_wait(plan: StepPlan, wait: LockWait | None) -> StepPlan:
+    """Return the step that lets logins pass. It is a signal, because psql would wait as well."""
+    primary, obstacle = plan.primary, "its logins wait for a lock"
+    if wait is None:
+        summary = f"End the session on {primary} that locks a system catalog."
+        detail = "`ps -fC postgres` there shows the statements that are waiting or running."
+        return plan.then(obstacle, NextStep(Action.REPAIR_SERVER, summary, primary, detail=detail))
+    session = wait.session
+    detail = f"Logins wait for {_session_text(session)}"
+    detail += f", which waits for {_session_text(wait.blocker)}." if wait.blocker else "."
+    if not session.pid:
+        summary = "Commit or roll back that transaction in a session that is already open."
+        return plan.then(obstacle, NextStep(Action.REPAIR_SERVER, summary, primary, detail=detail))
+    if session.is_idle:
+        summary, command = f"End session {session.pid} on {primary}.", f"kill -TERM {session.pid}"
+    else:
+        summary, command = f"Cancel the statement on {primary}.", f"kill -INT {session.pid}"
+    risk = "This rolls back that session's transaction."
+    step = NextStep(Action.REPAIR_SERVER, summary, primary, command, primary, risk, detail=detail)
+    return plan.then(obstacle, step)
+
+
+def _session_text(session: LockSession) -> str:
+    if not session.pid:
+        return "a prepared transaction"
+    statement = f'"{session.statement}"' if session.statement else "an unknown statement"
+    state = "an open transaction after " if session.is_idle else ""
+    return f"{state}{statement} (pid {session.pid})"
 
 
 def _can_be_killed(plan: StepPlan) -> bool:

@@ -28,6 +28,7 @@ unset PGHOST PGHOSTADDR PGPORT PGUSER PGDATABASE PGPASSWORD PGPASSFILE PGSERVICE
 : "${FD_timeline=}" "${FD_start=}" "${FD_until=}"
 : "${FD_slots=}" "${FD_inherited=}" "${FD_segments=}" "${FD_pids=}" "${FD_names_b64=}" "${FD_forgotten=}"
 : "${FD_count=}" "${FD_inline=}" "${FD_packer=}" "${FD_free_space=}" "${FD_explain_stall=}" "${FD_safeguards=}"
+: "${FD_explain_silence=}"
 # An older daemon sends FD_standbys. It is named here so that an installed program accepts it.
 : "${FD_arming=}" "${FD_sent=}" "${FD_ttl=}" "${FD_hold=}" "${FD_program=}"
 : "${FD_peers=}" "${FD_witnesses=}" "${FD_role=}" "${FD_restarts=}"
@@ -181,7 +182,8 @@ fi
 # others with the same names. The rest makes a statement parse and run the same way on every server.
 SESSION='-c search_path=pg_catalog,pg_temp -c client_min_messages=error -c standard_conforming_strings=on'
 SESSION="$SESSION -c default_transaction_isolation=read\\\\ committed -c default_transaction_read_only=off"
-SESSION="$SESSION -c lock_timeout=0 -c idle_in_transaction_session_timeout=0"
+SESSION="$SESSION -c idle_in_transaction_session_timeout=0 -c lock_timeout="
+case $FD_verb in status | server_status | readiness) SESSION=${SESSION}50 ;; *) SESSION=${SESSION}0 ;; esac # Routine work waits for no lock.
 # These settings are applied conditionally: some versions lack them, and some need a superuser.
 SET_SESSION="select count(set_config(name, value, false)) as own from (values ('transaction_timeout', '0'),
 	('idle_session_timeout', '0'), ('lc_messages', 'C')) as own(name, value) where current_setting(name, true) is not null
@@ -190,7 +192,7 @@ SET_SESSION="select count(set_config(name, value, false)) as own from (values ('
 # run_psql PREFIX SECONDS ARGUMENT...: run psql as the data directory's owner over the Unix socket.
 # PREFIX is a wrapper command such as `timeout`. SECONDS is the statement timeout; 0 disables it.
 run_psql() {
-	words=$1 session="dbname=postgres application_name=failoverd-host connect_timeout=2 options='$SESSION -c statement_timeout=${2}s'"
+	words=$1 session="dbname=postgres application_name=failoverd-host connect_timeout=${CONNECT_SECONDS:-2} options='$SESSION -c statement_timeout=${2}s'"
 	shift 2
 	# shellcheck disable=SC2086 # split the command prefix into words
 	$words $FD_become "$FD_bin_dir/psql" -X -q -A -t -h "$FD_socket_dir" -p "$FD_port" -U "$FD_superuser" -d "$session" "$@"
@@ -201,6 +203,7 @@ run_psql() {
 # system identifier than the data directory.
 sql() {
 	limit=${1:-10}
+	may_log_in "$limit" || return 124
 	{
 		complaints=$({
 			printf "%s\nselect case when '%s' not in ('', system_identifier::text)
@@ -210,6 +213,7 @@ sql() {
 		} | run_psql "timeout -k 1 $limit" "$limit" -v ON_ERROR_STOP=1 -f - 2>&1 >&5 5>&-)
 	} 5>&1
 	answered=$?
+	note_login_result "$answered" "$complaints"
 	[ "$answered" = 0 ] || printf '%s\n' "${complaints:-psql: error: no answer within $limit s}"
 	return "$answered"
 }

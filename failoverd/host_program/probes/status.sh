@@ -167,6 +167,7 @@ verb_status() {
 	[ -n "$PROCESSES" ] || say_if_half_overwritten
 	say_if_archive
 	say_dead_man
+	[ -z "$FD_explain_silence" ] || say_why_silent
 	[ -z "$FD_free_space$FD_safeguards" ] || say_free_space
 	if [ -n "$FD_safeguards" ]; then
 		keep_spares

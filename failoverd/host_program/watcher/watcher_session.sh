@@ -38,7 +38,8 @@ keep_session() {
 		[ "$OPENED" = 0 ] || [ "$((NOW - OPENED))" -ge 100 ] || return 0
 		open_session
 	elif [ "$SENT" != "$SAMPLED" ]; then
-		[ "$((NOW - SENT))" -lt 3000 ] || close_session
+		# A new login would wait beside a backend that is stuck. psql exits once that has ended.
+		[ "$((NOW - SENT))" -lt 3000 ] || ! read_backend || kill -TERM "$BACKEND" 2>/dev/null
 		return 0
 	elif [ "$((NOW - SENT))" -lt 45 ] && [ "$SENT" -ge "$RELEASED" ]; then
 		return 0
@@ -60,12 +61,13 @@ send_heartbeat() {
 }
 
 # Start psql. It reads from a pipe that only this process holds open, so it exits with the watcher.
+# Its login has no timeout, because the server would keep one that was given up.
 open_session() {
 	close_session
 	OPENED=$NOW
 	rm -f "$RUN/queries" && mkfifo "$RUN/queries" || return 0
 	exec 8<>"$RUN/queries"
-	run_psql exec 0 -v role="$FD_role" <"$RUN/queries" >&6 2>/dev/null 4>&- 7<&- 8>&- &
+	CONNECT_SECONDS=0 run_psql exec 0 -v role="$FD_role" <"$RUN/queries" >&6 2>/dev/null 4>&- 7<&- 8>&- &
 	PSQL=$!
 	{
 		printf 'set %s;\n' 'log_statement = none' 'log_min_duration_statement = -1' 'log_duration = off'
