@@ -151,7 +151,7 @@ def _fresh_status(
     )
     if http_status != 200:
         fail(f"the daemon could not run the checks (HTTP {http_status}); see its log")
-    _, status = ask(obj.daemon, "GET", f"/api/v1/clusters/{name}")
+    _, status = obj.ask("GET", f"/api/v1/clusters/{name}")
     source = f"{name}: checked by the running daemon (use --direct to check from this host)"
     if isinstance(obj.daemon, Remote):
         source = f"{name}: checked by the daemon at {obj.daemon.url}, with its own configuration"

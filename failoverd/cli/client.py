@@ -183,6 +183,18 @@ def ask_as_received(
         return status, text
 
 
+def process_id(address: str) -> int:
+    """Return the ID of the process that listens on a control socket, or raise Unreachable."""
+    from failoverd.api.server import peer_of
+
+    try:
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.connect(address)
+            return peer_of(connection)[0]
+    except OSError as error:
+        raise Unreachable(_why_unreachable(address, error)) from None
+
+
 def _why_unreachable(daemon: str | Remote, error: Exception) -> str:
     if isinstance(daemon, Remote):
         return f"could not connect securely to a daemon at {daemon.url} ({error})"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import socket
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, cast
@@ -11,7 +10,7 @@ from typing import Any, cast
 import click
 
 from failoverd.cli.check import CHECK_S, check_lines, verdict_of
-from failoverd.cli.client import TimedOut, Unreachable, ask
+from failoverd.cli.client import TimedOut, Unreachable, ask, process_id
 from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, Context, fail
 from failoverd.cli.rebuild import follow_rebuild, start_rebuild
 from failoverd.cli.waiting import QUIET_S, polls, wait_until
@@ -83,12 +82,8 @@ class Link:
         return None
 
     def process_id(self) -> int:
-        from failoverd.api.server import peer_of
-
         assert isinstance(self.obj.daemon, str)
-        with socket.socket(socket.AF_UNIX) as connection:
-            connection.connect(self.obj.daemon)
-            return peer_of(connection)[0]
+        return process_id(self.obj.daemon)
 
     def wait(self, obstacle: Callable[[Status], str]) -> Status:
         """Poll the cluster's status until there is no more reason to wait, and return that status.

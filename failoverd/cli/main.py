@@ -14,8 +14,8 @@ import click
 
 from failoverd import __version__
 from failoverd.cli.change_report import asks_for_report, change_report
-from failoverd.cli.client import remote
-from failoverd.cli.context import EXIT_USAGE, Context, fail
+from failoverd.cli.client import TimedOut, Unreachable, remote
+from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, EXIT_USAGE, Context, fail
 from failoverd.cli.options import split_global_options, yes_option
 from failoverd.cli.waiting_commits import reload_warning, report_hang_without_daemon
 
@@ -74,6 +74,15 @@ class CommandGroup(click.Group):
         is_reported = command is not None and asks_for_report(command, rest)
         with change_report() if is_reported else contextlib.nullcontext():
             return super().main([*global_options, *rest], *more, **options)
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Run the command. If it cannot go on without the daemon, exit with status 3 or 4."""
+        try:
+            return super().invoke(ctx)
+        except Unreachable as error:
+            fail(ctx.obj.why_unreachable(error), EXIT_UNREACHABLE)
+        except TimedOut as error:
+            fail(str(error), EXIT_TIMED_OUT)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         return super().get_command(ctx, FORMER_NAMES.get(cmd_name, cmd_name))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import socket
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -12,7 +11,7 @@ import click
 
 from failoverd.changes import begin_change
 from failoverd.cli.change_report import report_option
-from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
+from failoverd.cli.client import Remote, TimedOut, Unreachable, ask, process_id
 from failoverd.cli.context import EXIT_USAGE, Context, fail
 from failoverd.cli.daemon_link import Link
 from failoverd.cli.nodes import add_host, move_aside_option, verbose_option
@@ -165,7 +164,6 @@ def _end_daemon(obj: Context, here: Shell, state_dir: Path | None) -> None:
     Raise SetupError if a failover has unfinished work, or if that cannot be checked. `state_dir`
     is None if the hosts show that there is no such work.
     """
-    from failoverd.api.server import peer_of
     from failoverd.setup.hosts.shell import SetupError
 
     try:
@@ -195,9 +193,7 @@ def _end_daemon(obj: Context, here: Shell, state_dir: Path | None) -> None:
                 " Nothing was removed."
             )
     assert isinstance(obj.daemon, str)
-    with socket.socket(socket.AF_UNIX) as connection:
-        connection.connect(obj.daemon)
-        process, _ = peer_of(connection)
+    process = process_id(obj.daemon)
     # Stop the systemd unit first, if there is one, or it would restart the daemon.
     instance = here.run(f"grep -o 'failoverd@[^/]*[.]service$' /proc/{process}/cgroup").output
     _disable_unit(here, next(iter(instance.split()), "failoverd"))
