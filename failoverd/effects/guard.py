@@ -118,6 +118,9 @@ async def unguard(effect: Unguard, context: EffectContext) -> Unguarded:
 async def _unguard(attempt: Attempt, limit_s: float, **extra: str) -> str:
     """Remove the standby.signal that failoverd wrote, if any, and describe the result."""
     facts = await attempt.look()
+    if facts.guard is Guard.NONE and facts.is_host_shutting_down:
+        # The host may be waiting for a fence. This request changes nothing, but ends that wait.
+        await attempt.act("unguard", facts, limit_s)
     if facts.guard is not Guard.OURS:
         return f"{attempt.name} had no standby.signal from failoverd to remove"
     if facts.guard_epoch is not None and facts.guard_epoch > attempt.epoch:

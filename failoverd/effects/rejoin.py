@@ -38,6 +38,7 @@ from failoverd.effects.unused_slots import drop_unused_slots, slot_for_rejoin
 from failoverd.text import progress_suffix, shell_word
 from failoverd.transport.host import HostAnswer, HostExit
 from failoverd.transport.inventory import parse_inventory
+from failoverd.transport.postgres import connect
 
 STATUS_LIMIT_S = 10.0
 SOURCE_LIMIT_S = 40.0
@@ -58,6 +59,8 @@ LAST_STEPS_S, LAST_STEPS_POLL_S = 2.0, 0.1
 Its last steps, such as starting the server, are too short to wait for the next regular poll.
 """
 
+HANDOVER_SESSION, HANDOVER_LOGIN_S = "failoverd_handover", 2.0
+"""The application_name that tells a host that its handover has begun, and the login's timeout."""
 SHUTDOWN_DRAIN_S = 0.5
 """How long logical consumers may catch up while the primary's host delays its shutdown."""
 
@@ -472,6 +475,20 @@ METHOD_TEXTS = {
 }
 
 
+async def _show_handover(attempt: Attempt, request: asyncio.Task[HostAnswer]) -> None:
+    """Tell a host that is shutting down that the handover has begun, by the name of a session.
+
+    A slow host would stop waiting before this first request over SSH arrives (host_shutdown.sh).
+    """
+    address = replace(attempt.node.address, application_name=HANDOVER_SESSION)
+    _, session = await connect(address, attempt.context.monotonic, HANDOVER_LOGIN_S)
+    if session is not None:
+        try:
+            await asyncio.wait([request])
+        finally:
+            await session.close()
+
+
 async def checkpoint(effect: Checkpoint, context: EffectContext) -> Checkpointed:
     """Prepare a primary for shutdown: run a checkpoint and let its consumers catch up.
 
@@ -480,7 +497,13 @@ async def checkpoint(effect: Checkpoint, context: EffectContext) -> Checkpointed
     attempt = Attempt(context, effect.node, "no_checkpoint", effect.epoch)
     limit_s, seconds = context.limits.checkpoint_s, str(int(context.limits.checkpoint_s))
     until = Instant(context.monotonic() + limit_s)
-    done = await attempt.act_now("checkpoint_now", limit_s + STATUS_LIMIT_S, seconds=seconds)
+    async with asyncio.TaskGroup() as tasks:
+        request = tasks.create_task(
+            attempt.act_now("checkpoint_now", limit_s + STATUS_LIMIT_S, seconds=seconds)
+        )
+        if context.view.report(effect.node).announces_shutdown:
+            await _show_handover(attempt, request)
+    done = request.result()
     unarchived = attempt.done(done).number("unarchived")
     note = (
         f", with {unarchived} WAL files not yet archived"

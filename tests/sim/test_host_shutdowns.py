@@ -42,3 +42,15 @@ def test_reboot_pages_nobody(name):
 @pytest.mark.parametrize("name", ["cancelled after 0.2 s", "it hangs after a stop during a pause"])
 def test_unfinished_shutdown_ends_with_every_node_streaming(name):
     assert Simulation(SCENARIOS[name]).run().broken == ""
+
+
+def test_host_waits_for_a_slow_handover():
+    assert Simulation(SCENARIOS["a slow primary"]).run().broken == ""
+
+
+def test_aborted_handover_does_not_let_the_primary_outlive_its_standby():
+    simulation = Simulation(SCENARIOS["the standby follows after 0.01 s"])
+    simulation.kernel.run_until(AT + 5.5)
+    is_running = [server.postmaster for server in simulation.world.servers()]
+    simulation.close()
+    assert is_running == [False, False]

@@ -1,9 +1,9 @@
 """Treat the orderly shutdown of a host as planned work (rule 34).
 
-The host announces its shutdown in an SQL session, and delays it for a few seconds
-(host_shutdown.sh). That is only a trigger: the primary is then replaced by an ordinary
-switchover, whose fence is the proof. A host that is not the primary's is in maintenance until it is
-back.
+The host announces its shutdown in an SQL session, and delays it for a few seconds, or while the
+handover advances (host_shutdown.sh). That is only a trigger: the primary is then replaced by an
+ordinary switchover, whose fence is the proof. A host that is not the primary's is in maintenance
+until it is back.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Fencing, Preparation, Salvaging
 
 LONGEST_DELAY_S = 5.0
-"""How long after its announcement a host begins to stop its server, at the latest."""
+"""How long after its announcement a host begins to stop its server, if no handover follows."""
 
 
 def shutdown_switchover(machine: Machine, now: Now, policy: Policy) -> Fencing | None:

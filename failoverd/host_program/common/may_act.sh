@@ -5,6 +5,7 @@ check_identity() {
 	find_data_dir
 	{ [ -n "$FD_system_identifier" ] && [ "$SYSTEM_IDENTIFIER" = "$FD_system_identifier" ]; } ||
 		finish "$EXIT_WRONG_CLUSTER" wrong_cluster "$DATA has system identifier $SYSTEM_IDENTIFIER, not $FD_system_identifier, which is that of the monitored cluster"
+	note_handover_step
 }
 
 check_expiry() {

@@ -79,6 +79,7 @@ verb_guard() {
 # because it is meant to become the primary again.
 verb_unguard() {
 	may_act
+	withdraw_handover
 	read_guard
 	case $GUARD in
 	foreign) finish "$EXIT_FOREIGN_GUARD" foreign_guard "the standby.signal in $DATA was not created by failoverd" ;;

@@ -71,7 +71,7 @@ verb_stop() {
 	guard_or_finish scan # scan again: a server started before the guard existed can write
 	[ "$under_guard" = no ] || stopped_under_guard
 	if [ -n "$PROCESSES" ] && [ "$FD_mode" = fast ] && ! some_are_stopped; then stop_fast; fi
-	[ -z "$PROCESSES" ] || delay_shutdown_for_wal # Only a clean shutdown sends all WAL.
+	[ -z "$PROCESSES" ] || delay_shutdown wal_needed # Only a clean shutdown sends all WAL.
 	[ -z "$PROCESSES" ] || [ "$FD_mode" = dead_only ] || stop_immediately
 	[ -z "$PROCESSES" ] || kill_all
 	read_control

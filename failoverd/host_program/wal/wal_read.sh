@@ -381,7 +381,6 @@ say_wal_beside() {
 
 verb_wal_end() {
 	check_identity
-	delay_shutdown_for_wal
 	find_wal_end || not_done "$([ -n "$NEWER" ] && echo gone || echo unread)" "$UNREAD"
 	say_wal_end
 	read_boot
@@ -456,7 +455,6 @@ pack_pieces() {
 verb_wal_send() {
 	need dd sha256sum
 	check_identity
-	delay_shutdown_for_wal
 	{ is_number "$FD_timeline" && is_number "$FD_count" && is_lsn "$FD_start"; } || cannot "internal error: the daemon's request lacks the timeline, WAL start position or byte count"
 	read_history || not_done unread "the history of timeline $FD_timeline is missing"
 	find_checksum

@@ -54,11 +54,26 @@ write_permit() { write_state_note "$GATE/permit" "$BOOT_ID,$1"; }
 
 revoke_permit() { ! has_note "$GATE/permit" || rm -f "$GATE/permit"; }
 
-# If this host is shutting down, keep it up while this request runs and for a while afterwards. A
-# standby may lack WAL that only this host has.
-delay_shutdown_for_wal() {
+# Tell a shutdown of this host that the handover advances, if this request is one of its steps.
+# Probes and upkeep are not, because a daemon sends them even if it will not hand over.
+note_handover_step() {
+	case $FD_verb in
+	checkpoint_now | stop | slots_send | unarchived) delay_shutdown handover ;;
+	wal_end | wal_send) delay_shutdown wal_needed ;;
+	esac
+}
+
+# delay_shutdown NOTE: if this host is shutting down, keep it up while this request runs, and for a
+# while afterwards (host_shutdown.sh).
+delay_shutdown() {
 	read_gate
-	! has_note "$GATE/shutdown" || write_state_note "$GATE/wal_needed" "$$" || :
+	! has_note "$GATE/shutdown" || write_state_note "$GATE/$1" "$$" || :
+}
+
+# Tell a shutdown of this host that no further step of the handover follows.
+withdraw_handover() {
+	read_gate
+	! has_note "$GATE/shutdown" || write_state_note "$GATE/handover" withdrawn || :
 }
 
 # Succeed if this server's start path goes through the gate. Otherwise GATE_PROBLEM is the reason.

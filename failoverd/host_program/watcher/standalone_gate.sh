@@ -8,14 +8,15 @@
 # announces the host's shutdown. See docs/dead-man.md.
 #
 # failoverd keeps the gate's state in STATE_DIR/gate/SYSTEM_IDENTIFIER/DATA_DIR. All of it can be
-# written on a full disk. The last six files are notes (write_note):
+# written on a full disk. The last seven files are notes (write_note):
 #   closed    an empty file that exists while the gate is closed
 #   open.BOOT_ID  an empty file that opens a closed gate until the host reboots
 #   permit    BOOT_ID,EXPIRY, in centiseconds since boot
 #   request   BOOT_ID,PID of a start that is waiting for a permit, or that has given up waiting
 #   passed    BOOT_ID,TIME,CALLER of the last start that passed
 #   shutdown  BOOT_ID,PID of the announcement that the host is shutting down
-#   checkpoint  exists while the daemon runs a checkpoint, for which that shutdown waits
+#   handover  PID of the last step of the daemon's handover, for which that shutdown waits, or `withdrawn`
+#   checkpoint  exists while the daemon runs a checkpoint; older releases know no `handover`
 #   wal_needed  PID of the daemon's last request after which it needs WAL from that host
 set -uf
 export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin

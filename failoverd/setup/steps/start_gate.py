@@ -73,6 +73,8 @@ Environment={environment}
 ExecStart=/bin/true
 ExecStop=-{command}
 SyslogIdentifier=failoverd-watcher
+# On an overloaded host, the announcement must not use up the time that the daemon has to react.
+Nice=-20
 TimeoutStopSec=90"""
 
 SESSION_DROP_INS = f"{UNITS}/session-.scope.d"

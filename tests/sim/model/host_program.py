@@ -123,11 +123,8 @@ def perform(world: World, host: Host, act: Act) -> Steps:
         return Answer(NO_DATA_DIR, "no data directory")
     if act.verb not in _OF_ANY_CLUSTER and act.system != host.server.system:
         return Answer(WRONG_CLUSTER, "another cluster's data directory")
-    if act.verb in _ACTIONS:
-        answer = yield from _act(world, host, act)
-    else:
-        yield 0.01
-        answer = (yield from _run_verb(world, host, act)) if host.up else None
+    steps = (_act if act.verb in _ACTIONS else _read)(world, host, act)
+    answer = yield from (host.shutdown.run_step(act.verb, steps) if host.shutdown else steps)
     if answer is not None and act.verb in _REPORT_THE_CLOCK:
         answer.fields.update(boot_id=f"{host.name}-{host.boot}", uptime=host.uptime(world.now))
     if act.running is not None:
@@ -138,6 +135,12 @@ def perform(world: World, host: Host, act: Act) -> Steps:
 def _run_verb(world: World, host: Host, act: Act) -> Steps:
     answer = VERBS[act.verb](world, host, act)
     return (yield from answer) if isinstance(answer, Generator) else answer
+
+
+def _read(world: World, host: Host, act: Act) -> Steps:
+    """Run a verb that needs no lock."""
+    yield 0.01
+    return (yield from _run_verb(world, host, act)) if host.up else None
 
 
 def _act(world: World, host: Host, act: Act) -> Steps:
@@ -237,6 +240,8 @@ def _stop(world: World, host: Host, act: Act) -> Steps:
 
 def _unguard(world: World, host: Host, act: Act) -> Steps:
     server = host.server
+    if host.shutdown is not None and host.shutdown.has_note:
+        host.shutdown.notes["handover"] = False
     yield 0.005
     if server.guard is Guard.FOREIGN:
         return Answer(FOREIGN_GUARD, "not ours")

@@ -1,7 +1,7 @@
 """The orderly shutdown of a host: systemd's part, and host_program/server/host_shutdown.sh.
 
-The host announces the shutdown and waits for a limited time. Then systemd stops PostgreSQL and ends
-SSH, in either order. It refuses every start from the beginning until the shutdown ends.
+The host announces the shutdown and waits while the handover advances. Then systemd stops PostgreSQL
+and ends SSH, in either order. It refuses every start from the beginning until the shutdown ends.
 """
 
 from __future__ import annotations
@@ -15,7 +15,15 @@ from tests.sim.model.world import World
 GUARD_WAIT_S = 3.5
 LONGEST_WAIT_S = 4.3
 WAIT_AFTER_DISARMING_S = 1.0
+WAIT_FOR_NEXT_STEP_S = 10.0
+DELAY_LIMIT_S = 85.0
 POLL_S = 0.05
+
+NOTE_OF_VERB = {
+    **dict.fromkeys(("checkpoint_now", "stop", "slots_send", "unarchived"), "handover"),
+    **dict.fromkeys(("wal_end", "wal_send"), "wal_needed"),
+}
+"""The steps of a handover, and the note that each leaves for the shutdown (gate.sh)."""
 
 
 @dataclass(slots=True, eq=False)
@@ -30,6 +38,10 @@ class Shutdown:
     session_life: int | None = None
     """The run of the server in which the announcing session is open."""
     is_ssh_stopped: bool = False
+    notes: dict[str, bool] = field(default_factory=dict[str, bool])
+    """The notes that the handover has left. The value is False once a note is withdrawn."""
+    running_steps: int = 0
+    advanced_at: float = 0.0
 
     def begin(self) -> None:
         host = self.host
@@ -44,15 +56,40 @@ class Shutdown:
         if not server.lets_in(world.now):
             return
         self.session_life, began = server.life, world.now
-        was_armed, needed_at = host.lease is not None, world.now
+        was_armed, needed_at, self.advanced_at = host.lease is not None, began, began
         world.happened("announced", host)
         while self.session_life is not None:
-            limit_s = LONGEST_WAIT_S if server.standby_signal else GUARD_WAIT_S
+            if self.running_steps:
+                self.advanced_at = world.now
             if not was_armed or server.postmaster or host.lease is not None:
                 needed_at = world.now
-            if world.now - began >= limit_s or world.now - needed_at >= WAIT_AFTER_DISARMING_S:
+            if self.notes.get("wal_needed" if server.standby_signal else "handover"):
+                ends_at = self.advanced_at + WAIT_FOR_NEXT_STEP_S
+            else:
+                limit_s = LONGEST_WAIT_S if server.standby_signal else GUARD_WAIT_S
+                if was_armed and self.notes.get("handover"):
+                    limit_s = WAIT_FOR_NEXT_STEP_S
+                unneeded_at = max(needed_at, self.advanced_at) + WAIT_AFTER_DISARMING_S
+                ends_at = min(self.advanced_at + limit_s, unneeded_at)
+            if world.now >= min(ends_at, began + DELAY_LIMIT_S):
                 self.session_life = None
             yield POLL_S
+
+    def note_start_of_handover(self) -> None:
+        if self.has_note and "handover" not in self.notes:
+            self.notes["handover"], self.advanced_at = True, self.world.now
+
+    def run_step(self, verb: str, steps: Steps) -> Steps:
+        """Run a verb of the host program, and wait for it if it is a step of the handover."""
+        if verb not in NOTE_OF_VERB or not self.has_note:
+            return (yield from steps)
+        self.notes[NOTE_OF_VERB[verb]] = True
+        self.running_steps += 1
+        try:
+            return (yield from steps)
+        finally:
+            self.running_steps -= 1
+            self.advanced_at = self.world.now
 
     def stop_server(self) -> Steps:
         """Stop PostgreSQL through its unit, which kills a server that does not react."""

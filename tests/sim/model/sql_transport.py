@@ -14,6 +14,7 @@ import asyncpg
 
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.values import NodeName
+from failoverd.effects.rejoin import HANDOVER_SESSION
 from failoverd.transport.postgres import SqlAddress, SqlSession
 from tests.sim.model.connections import Session, connect_outcome, held_outcome
 from tests.sim.model.kernel import Steps
@@ -40,6 +41,9 @@ async def open_connection(d: Daemon, address: SqlAddress, *_: object) -> Connect
         yield LOGIN_S
         name = d.world.node_at(address.host)
         error = yield from _error_of(connect_outcome(d.world, d.name, name))
+        shutdown = d.world.hosts[name].shutdown
+        if shutdown is not None and not error and address.application_name == HANDOVER_SESSION:
+            shutdown.note_start_of_handover()
         return error or Connection(d, name, Session(d.world.server(name).life))
 
     connection = await d.loop.run(log_in())

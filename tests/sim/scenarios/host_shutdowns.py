@@ -57,6 +57,8 @@ def _single_hosts(plan: Planned) -> Scenarios:
     patient = as_set_up(rejoin_delay_s=600.0, quick_rejoin=False)
     yield "the primary", plan(PRIMARY_REBOOTS, policy=patient, by=AT + 1.5, **HANDOVER)
     yield "the primary of three", plan(PRIMARY_REBOOTS, policy=as_set_up(3), **HANDOVER)
+    slow = Fault(AT - 0.1, "slow host actions", FIRST, 12.0, 1)
+    yield "a slow primary", plan(slow, replace(PRIMARY_REBOOTS, lasts=20.0), **HANDOVER)
     yield "no start at boot", plan(PRIMARY_REBOOTS, starts_at_boot=False, **HANDOVER)
     soft = replace(PRIMARY_REBOOTS, kind="soft reboot")
     yield "a soft reboot of the primary", plan(soft, policy=patient, **HANDOVER)

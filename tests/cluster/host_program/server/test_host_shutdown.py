@@ -6,18 +6,26 @@ import os
 import signal
 import subprocess
 import time
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from failoverd.core.facts.values import Epoch, NodeName
+from failoverd.core.state.effects import Checkpoint, Unguard
 from failoverd.demo import postgres
+from failoverd.effects.attempt import Attempt
+from failoverd.effects.guard import unguard
+from failoverd.effects.rejoin import checkpoint
+from tests.cluster.harness.effect_context import effect_context
 from tests.cluster.harness.lease import gated_primary
 from tests.cluster.harness.servers import host_client, wait_until
 from tests.cluster.harness.start_gate import install_gate
+from tests.support.builders import healthy
 
 pytestmark = pytest.mark.long
 
-LONGEST_DELAY_S, WAIT_FOR_SALVAGE_S = 5, 10
+LONGEST_DELAY_S, WAIT_FOR_NEXT_STEP_S = 5, 10
 ANNOUNCED = "select pid from pg_stat_activity where application_name = 'failoverd_shutdown'"
 CHECKPOINTS = "do $$ begin loop execute 'checkpoint'; end loop; end $$"
 CHECKPOINTER = "select pid from pg_stat_activity where backend_type = 'checkpointer'"
@@ -72,10 +80,15 @@ async def test_daemons_checkpoint_is_noted_only_while_it_runs(primary, gate):
         assert not has_note("checkpoint")
 
 
+def change_script(gate, old, new):
+    script = Path(gate.command[0])
+    assert old in script.read_text()
+    script.write_text(script.read_text().replace(old, new))
+
+
 def lengthen_wait(gate):
     """Keep the wait from ending by itself during a test."""
-    script = Path(gate.command[0])
-    script.write_text(script.read_text().replace("GUARD_WAIT=350", "GUARD_WAIT=3000"))
+    change_script(gate, "GUARD_WAIT=350", "GUARD_WAIT=3000")
 
 
 async def test_disarming_ends_the_wait_only_once_the_server_has_stopped(
@@ -115,6 +128,111 @@ async def test_host_stays_up_for_the_wal_that_an_interrupted_shutdown_did_not_se
             asked_at = time.monotonic()
             assert (await host.act("wal_end", start=start, timeline="1")).done
             assert announcement.wait(30) == 0
-            assert time.monotonic() - asked_at > WAIT_FOR_SALVAGE_S
+            assert time.monotonic() - asked_at > WAIT_FOR_NEXT_STEP_S
     finally:
         os.kill(receiver, signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def announced(primary, gate):
+    with gate.spawn("--shutdown") as announcement:
+        try:
+            wait_until(lambda: postgres.sql(primary, ANNOUNCED), "the shutdown is announced")
+            yield announcement
+        finally:
+            announcement.terminate()
+
+
+async def repeat_while_delayed(announcement, request):
+    """Send a request again and again, and return for how long the shutdown was delayed."""
+    began = time.monotonic()
+    while announcement.poll() is None and time.monotonic() - began < 20:
+        assert (await request()).done
+        await asyncio.sleep(0.3)
+    return time.monotonic() - began
+
+
+async def test_host_waits_for_the_fence_after_the_checkpoint_but_not_long_after_it(primary, gate):
+    host = host_client(primary)
+    with announced(primary, gate) as announcement:
+        assert (await host.act("checkpoint_now", seconds="20")).done
+        await asyncio.sleep(LONGEST_DELAY_S)
+        assert announcement.poll() is None
+        assert (await host.act("stop", mode="fast")).done
+        stopped_at = time.monotonic()
+        assert announcement.wait(30) == 0
+        assert 3 < time.monotonic() - stopped_at < LONGEST_DELAY_S + 1
+    postgres.start(primary)
+
+
+async def test_session_of_the_handover_extends_the_wait_only_once(primary, gate):
+    with (
+        announced(primary, gate) as announcement,
+        session(primary, "failoverd_handover", "select pg_sleep(600)"),
+    ):
+        began = time.monotonic()
+        assert announcement.wait(30) == 0
+        assert LONGEST_DELAY_S + 1 < time.monotonic() - began < WAIT_FOR_NEXT_STEP_S + 2
+
+
+async def test_withdrawn_handover_does_not_extend_the_wait(primary, standby, gate):
+    host = host_client(primary)
+    with announced(primary, gate) as announcement:
+        assert (await host.act("checkpoint_now", seconds="20")).done
+        await unguard(Unguard(NodeName(primary.name), Epoch(7)), effect_context(primary, standby))
+        with session(primary, "failoverd_handover", "select pg_sleep(600)"):
+            assert announcement.wait(LONGEST_DELAY_S) == 0
+
+
+async def test_probes_and_upkeep_do_not_extend_the_wait(primary, gate):
+    host = host_client(primary)
+
+    async def poll():
+        assert (await host.act("status")).done
+        return await host.act("gate", mode="closed")
+
+    with announced(primary, gate) as announcement:
+        assert await repeat_while_delayed(announcement, poll) < LONGEST_DELAY_S + 1
+
+
+async def test_handover_that_never_ends_delays_the_shutdown_up_to_the_limit(primary, gate):
+    host = host_client(primary)
+    change_script(gate, "DELAY_LIMIT=8500", "DELAY_LIMIT=800")
+    with announced(primary, gate) as announcement:
+        delay_s = await repeat_while_delayed(
+            announcement, lambda: host.act("checkpoint_now", seconds="20")
+        )
+    assert LONGEST_DELAY_S + 1 < delay_s < 10
+
+
+async def test_host_waits_for_a_first_step_that_is_slow_to_arrive(
+    primary, standby, gate, monkeypatch
+):
+    act_now = Attempt.act_now
+
+    async def act_late(*arguments, **options):
+        await asyncio.sleep(LONGEST_DELAY_S)
+        return await act_now(*arguments, **options)
+
+    monkeypatch.setattr(Attempt, "act_now", act_late)
+    context, name = effect_context(primary, standby), NodeName(primary.name)
+    report = healthy(is_host_shutting_down=True)(name, 0.0)
+    context = replace(context, view=replace(context.view, nodes={name: report}))
+    with announced(primary, gate) as announcement:
+        await checkpoint(Checkpoint(name, Epoch(7)), context)
+        assert announcement.poll() is None
+
+
+async def test_host_waits_for_the_disarming_while_a_slow_standby_is_promoted(
+    primary, standby, monkeypatch
+):
+    postgres.wait_until_streaming(primary, standby)
+    async with gated_primary(primary) as gated:
+        await gated.arm(standby, ttl="3000")
+        monkeypatch.setenv("FAILOVERD_GATE_CHILD", "yes")
+        with announced(primary, gated.gate) as announcement:
+            assert (await gated.host.act("stop", mode="fast")).done
+            await asyncio.sleep(LONGEST_DELAY_S + 1)
+            assert announcement.poll() is None
+            assert (await gated.host.act("dead_man_disarm")).done
+            assert announcement.wait(3) == 0
