@@ -263,15 +263,23 @@ def update_schedule(machine: Machine, now: Now, policy: Policy) -> Machine:
 
 DRILL_LIMIT_S = 3600.0
 
+SLOW = frozenset({
+    Diagnosis.UNWRITABLE, Diagnosis.BUSY, Diagnosis.PARTITIONED, Diagnosis.HALF_HUNG,
+    Diagnosis.UNCLEAR,
+})  # fmt: skip
+"""The diagnoses of a running primary that answers some probes too late."""
+
 
 def after_preparation(
     state: states.Fencing, machine: Machine, event: Event, policy: Policy
 ) -> states.Fencing | states.Reverting:
     """Return the next state of a switchover that is being prepared while the primary still runs.
 
-    Anything unexpected aborts the switchover.
+    Anything unexpected aborts the switchover. If the primary's host is shutting down, a slow
+    primary does not, because that primary is about to stop in any case.
     """
     diagnosis = diagnose(machine.view, machine.memory, policy)
+    may_go_on = diagnosis in FINE or (state.incident.is_host_shutdown and diagnosis in SLOW)
     match event:
         case Replied(effect=Checkpoint(), result=Checkpointed(lacking_wal=lacking)):
             if why := _why_consumers_forbid(state, dict(lacking), machine, policy):
@@ -288,13 +296,13 @@ def after_preparation(
         case Observed() if diagnosis is Diagnosis.BLIND and _responded_recently(machine, policy):
             pass  # This daemon was delayed; wait for the next poll.
         case Observed():
-            if diagnosis not in FINE:
+            if not may_go_on:
                 return _abort(state, describe(state.primary, diagnosis))
             if reasons := _new_obstacles(state.incident, machine, policy):
                 return _abort(state, "; ".join(reasons))
         case _:
             return state
-    return _finish_pausing(state, machine) if diagnosis in FINE else state
+    return _finish_pausing(state, machine) if may_go_on else state
 
 
 def successors_to_verify(state: states.Fencing, policy: Policy) -> tuple[NodeName, ...]:

@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import ControlState
+from failoverd.core.diagnosis.diagnosis import FINE
+from failoverd.core.facts.cluster import ControlState, Outcome
 from failoverd.core.facts.maintenance import SHUTDOWN_MAINTENANCE_S
 from failoverd.core.facts.values import Timeline, WallTime
 from failoverd.core.policy import Choice, Mode, RejoinChoice, TargetPolicy
@@ -48,6 +49,7 @@ from tests.support.builders import (
     dead,
     gone,
     healthy,
+    says,
     streaming,
     view,
     watching,
@@ -107,6 +109,13 @@ def test_cooldown_lag_and_failed_checkpoint_do_not_prevent_the_switchover():
     ahead = healthy(HERE + 2 * READY.switchover_max_lag_bytes, is_host_shutting_down=True)
     daemon.sees(ahead, streaming()).sees(ahead, streaming()).answered(Checkpoint, FAILED)
     assert daemon.asked(Fence)
+
+
+@pytest.mark.parametrize("outcome", [Outcome.TIMED_OUT, Outcome.TOO_MANY_CONNECTIONS])
+def test_slow_primary_does_not_abort_the_switchover(outcome):
+    daemon = watching(READY).sees(LEAVING, streaming()).sees(says(outcome), streaming())
+    assert daemon.machine.diagnosis not in FINE
+    assert daemon.answered(Checkpoint, Checkpointed(WORDS)).asked(Fence)
 
 
 @pytest.mark.parametrize(
