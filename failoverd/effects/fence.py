@@ -227,7 +227,7 @@ select max(sender_host) as host, max(sender_port) as port from pg_stat_wal_recei
 """
 
 
-async def stop(effect: Fence, attempt: Attempt, *, is_retry: bool = False) -> FenceProof:
+async def stop(effect: Fence, attempt: Attempt, *, began_at: float | None = None) -> FenceProof:
     """Stop the server, let it start only as a standby, and return the evidence that it stopped.
 
     An exit status alone proves nothing. The evidence requires all of the following:
@@ -262,9 +262,9 @@ async def stop(effect: Fence, attempt: Attempt, *, is_retry: bool = False) -> Fe
     arguments = {"mode": str(effect.mode), **_wal_arguments(effect, context)}
     arguments |= consumer_arguments(consumers)
     answer = await attempt.act("stop", before, context.limits.fence_s, **arguments)
-    if answer.exit_status == HostExit.EXPIRED and not is_retry:
+    if answer.exit_status == HostExit.EXPIRED and _may_retry(effect, before, context, began_at):
         # The host is slow but answers. The next method would wait for its lease, or power it off.
-        return await stop(effect, attempt, is_retry=True)
+        return await stop(effect, attempt, began_at=asked_at if began_at is None else began_at)
     if answer.exit_status == HostExit.ALIVE:
         raise Alive(failure_text(answer))
     if not answer.done:
@@ -272,6 +272,20 @@ async def stop(effect: Fence, attempt: Attempt, *, is_retry: bool = False) -> Fe
     proof = await _verify_stopped(answer, attempt)
     sentence = proof.evidence.sentence + disconnected_text(consumers, answer)
     return replace(proof, evidence=Evidence(sentence))
+
+
+def _may_retry(
+    effect: Fence, facts: HostFacts, context: EffectContext, began_at: float | None
+) -> bool:
+    """Return whether to repeat a request to stop that has reached the host too late.
+
+    It is repeated once. The handover at a shutdown goes on for the fence's whole timeout, because
+    the host waits for it, and would stop the primary without a successor otherwise.
+    """
+    if began_at is None:
+        return True
+    is_handover = effect.mode is StopMode.FAST and facts.is_host_shutting_down
+    return is_handover and context.monotonic() - began_at < context.limits.fence_s
 
 
 async def _has_recovered(effect: Fence, attempt: Attempt) -> bool:

@@ -11,10 +11,12 @@ from pathlib import Path
 
 import pytest
 
+from failoverd.core.facts.evidence import ProofKind
 from failoverd.core.facts.values import Epoch, NodeName
-from failoverd.core.state.effects import Checkpoint, Unguard
+from failoverd.core.state.effects import Checkpoint, Fence, StopMode, Unguard
 from failoverd.demo import postgres
 from failoverd.effects.attempt import Attempt
+from failoverd.effects.fence import stop
 from failoverd.effects.guard import unguard
 from failoverd.effects.rejoin import checkpoint
 from tests.cluster.harness.effect_context import effect_context
@@ -221,6 +223,19 @@ async def test_host_waits_for_a_first_step_that_is_slow_to_arrive(
     with announced(primary, gate) as announcement:
         await checkpoint(Checkpoint(name, Epoch(7)), context)
         assert announcement.poll() is None
+
+
+async def test_fence_is_repeated_while_it_reaches_the_host_too_late(
+    primary, standby, gate, monkeypatch
+):
+    of_an_act, delays = Attempt.of_an_act, iter([{"expires": "1"}] * 3)
+    monkeypatch.setattr(Attempt, "of_an_act", lambda *args: of_an_act(*args) | next(delays, {}))
+    monkeypatch.setattr("failoverd.effects.fence._check_same_server", lambda *_: None)
+    fence = Fence(NodeName(primary.name), StopMode.FAST, Epoch(7))
+    attempt = Attempt(effect_context(primary, standby), fence.node, "no_proof", fence.epoch)
+    with announced(primary, gate):
+        assert (await stop(fence, attempt)).kind is ProofKind.STOPPED
+    postgres.start(primary)
 
 
 async def test_host_waits_for_the_disarming_while_a_slow_standby_is_promoted(
