@@ -1,4 +1,9 @@
-"""A physical replication connection. Every wait has a deadline and can be interrupted."""
+"""A physical replication connection. Every wait has a deadline and can be interrupted.
+
+A timeout frees nothing on the server: a login that waits for a lock stays there without its client.
+So a client keeps the socket of an unanswered request, and starts no other login on that server
+until the server has closed it or its host has fallen silent.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +14,7 @@ import os
 import select
 import socket
 import ssl
+import struct
 import termios
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -35,8 +41,17 @@ NO_RULE = "28000"
 OPTIONS = "-c default_transaction_read_only=off -c wal_sender_timeout=10s"
 """With these, a read-only session shows a standby, and a lost keeper frees its WAL sender soon."""
 
+SESSION_OPTIONS = "-c lock_timeout=2s"
+"""With this, the server ends a query of an ordinary session that its client has given up on."""
+
+LAST_ACK_MS = struct.Struct("56xI")
+"""The field `tcpi_last_ack_recv` of `struct tcp_info`. Source: linux/tcp.h."""
+
 Wait = Callable[[int, int, float], bool]
 """Waits for poll events on a descriptor until a deadline, and returns whether they occurred."""
+
+Abandoned = dict[tuple[str, int], socket.socket]
+"""The sockets whose answers one client has stopped waiting for, by the server's IP and port."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,9 +62,9 @@ class ServerIdentity:
 
 
 class ReplicationConnection:
-    def __init__(self, stream: socket.socket, wait: Wait) -> None:
-        self._socket, self._wait = stream, wait
-        self._is_encrypted = False
+    def __init__(self, stream: socket.socket, wait: Wait, abandoned: Abandoned) -> None:
+        self._socket, self._wait, self._abandoned = stream, wait, abandoned
+        self._is_encrypted = self._is_unanswered = False
         self._reader = protocol.MessageReader()
         self._arrivals = select.poll()
         self._arrivals.register(stream.fileno(), select.POLLIN)
@@ -57,6 +72,11 @@ class ReplicationConnection:
     def close(self) -> None:
         with contextlib.suppress(OSError):
             self._socket.send(protocol.encode(b"X"))
+        if self._is_unanswered:
+            with contextlib.suppress(OSError):
+                self._socket.shutdown(socket.SHUT_WR)
+                self._abandoned[self._socket.getpeername()[:2]] = self._socket
+                return
         self._socket.close()
 
     def start_tls(self, source: Source) -> bool:
@@ -83,7 +103,7 @@ class ReplicationConnection:
     def log_in(self, source: Source, application_name: str) -> None:
         parameters = {"user": source.user, "application_name": application_name}
         if source.database:
-            parameters |= {"database": source.database}
+            parameters |= {"database": source.database, "options": SESSION_OPTIONS}
         else:
             parameters |= {"replication": "on", "options": OPTIONS}
         self.send(protocol.startup_message(parameters))
@@ -165,8 +185,11 @@ class ReplicationConnection:
     def _message(self) -> Message:
         deadline = clock.monotonic() + SILENCE_S
         while (message := self._reader.next_message()) is None or not _is_answer(message):
-            if message is None and (clock.monotonic() > deadline or not self.read(deadline)):
-                raise TimeoutError("the server does not answer")
+            if message is None:
+                self._is_unanswered = True
+                if clock.monotonic() > deadline or not self.read(deadline):
+                    raise TimeoutError("the server does not answer")
+                self._is_unanswered = False
         return message
 
     def read(self, deadline: float) -> bool:
@@ -180,6 +203,7 @@ class ReplicationConnection:
         except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
             return True
         if not count:
+            self._is_unanswered = False
             raise ConnectionError("the server closed the connection")
         if self._is_encrypted:
             count = self._read_more_records(space, count)
@@ -205,8 +229,10 @@ class ReplicationConnection:
         return count
 
     def _await(self, events: int) -> None:
+        self._is_unanswered = events == select.POLLIN
         if not self._wait(self._socket.fileno(), events, clock.monotonic() + SILENCE_S):
             raise TimeoutError("the server does not answer")
+        self._is_unanswered = False
 
 
 def _is_answer(message: Message) -> bool:
@@ -216,24 +242,28 @@ def _is_answer(message: Message) -> bool:
     return message.kind not in b"NS"
 
 
-def connect(source: Source, application_name: str, wait: Wait) -> ReplicationConnection:
+def connect(
+    source: Source, application_name: str, wait: Wait, abandoned: Abandoned
+) -> ReplicationConnection:
     """Log in to the server. Like libpq, `prefer` tries again without TLS if no rule matches."""
     if source.sslmode == "disable":
-        return _connect(source, application_name, wait, with_tls=False)
+        return _connect(source, application_name, wait, abandoned, with_tls=False)
     try:
-        return _connect(source, application_name, wait, with_tls=True)
+        return _connect(source, application_name, wait, abandoned, with_tls=True)
     except (ServerError, ssl.SSLError) as error:
         may_help = not isinstance(error, ServerError) or error.sqlstate == NO_RULE
         if source.sslmode != "prefer" or not may_help:
             raise
         try:
-            return _connect(source, application_name, wait, with_tls=False)
+            return _connect(source, application_name, wait, abandoned, with_tls=False)
         except ServerError as plain:
             raise (error if plain.sqlstate == NO_RULE else plain) from None
 
 
-def _connect(source: Source, name: str, wait: Wait, *, with_tls: bool) -> ReplicationConnection:
-    connection = ReplicationConnection(_open_socket(source, wait), wait)
+def _connect(
+    source: Source, name: str, wait: Wait, abandoned: Abandoned, *, with_tls: bool
+) -> ReplicationConnection:
+    connection = ReplicationConnection(_open_socket(source, wait, abandoned), wait, abandoned)
     with contextlib.ExitStack() as on_error:
         on_error.callback(connection.close)
         if with_tls and not connection.start_tls(source) and source.sslmode != "prefer":
@@ -243,13 +273,20 @@ def _connect(source: Source, name: str, wait: Wait, *, with_tls: bool) -> Replic
     return connection
 
 
-def _open_socket(source: Source, wait: Wait) -> socket.socket:
+def _open_socket(source: Source, wait: Wait, abandoned: Abandoned) -> socket.socket:
     code = errno.EHOSTUNREACH
     for ip in RESOLVER.resolve(source.host, CONNECT_S, source.addresses.split()):
         family, kind, *_, address = socket.getaddrinfo(ip, source.port, type=socket.SOCK_STREAM)[0]
+        if (server := (str(address[0]), source.port)) in abandoned:
+            _await_end(abandoned[server], wait)
+            abandoned.pop(server).close()
         with contextlib.ExitStack() as on_error:
             stream = on_error.enter_context(socket.socket(family, kind | socket.SOCK_NONBLOCK))
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            # The replies to keepalives tell a stalled server from a lost host (`_await_end`).
+            stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1)
+            stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
             code = stream.connect_ex(address)
             if code == errno.EINPROGRESS:
                 is_done = wait(stream.fileno(), select.POLLOUT, clock.monotonic() + CONNECT_S)
@@ -259,6 +296,19 @@ def _open_socket(source: Source, wait: Wait) -> socket.socket:
                 on_error.pop_all()
                 return stream
     raise OSError(code, os.strerror(code))
+
+
+def _await_end(stream: socket.socket, wait: Wait) -> None:
+    """Wait until the server closes an abandoned socket, or its host has been silent for CUT_S."""
+    until = clock.monotonic() + SILENCE_S
+    while True:
+        info = stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, LAST_ACK_MS.size)
+        left_s = CUT_S - LAST_ACK_MS.unpack(info)[0] / 1000
+        lost_at = clock.monotonic() + left_s
+        if left_s <= 0 or wait(stream.fileno(), select.POLLRDHUP, min(lost_at, until)):
+            return
+        if clock.monotonic() < lost_at:
+            raise TimeoutError("the server does not answer")
 
 
 def _tls_context(source: Source) -> ssl.SSLContext:

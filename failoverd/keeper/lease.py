@@ -21,7 +21,7 @@ from failoverd import clock
 from failoverd.core.facts.keeper import KEEPER_PREFIX
 from failoverd.core.facts.watcher_report import READ_WATCHER, parse_report
 from failoverd.keeper.authentication import LoginError
-from failoverd.keeper.connection import ReplicationConnection, connect
+from failoverd.keeper.connection import Abandoned, ReplicationConnection, connect
 from failoverd.keeper.control import Order
 from failoverd.keeper.protocol import ProtocolError, ServerError
 
@@ -44,11 +44,13 @@ def extend_leases(unattended_order: Callable[[], Order | None]) -> NoReturn:
     The session ends with the watcher's, so that it never holds a smart shutdown open.
     """
     pause_s = 0.0
+    abandoned: Abandoned = {}
     while True:
         order = unattended_order()
         if order is not None and order.lease_login is not None and order.lease:
             try:
-                with contextlib.closing(connect(order.lease_login, "failoverd", _wait)) as session:
+                session = connect(order.lease_login, "failoverd", _wait, abandoned)
+                with contextlib.closing(session):
                     while unattended_order() == order and extend_lease(session, order):
                         pause_s = 0.0
                         time.sleep(EXTEND_EVERY_S)

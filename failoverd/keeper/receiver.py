@@ -28,6 +28,7 @@ from failoverd.keeper.authentication import LoginError
 from failoverd.keeper.connection import (
     CUT_S,
     SILENCE_S,
+    Abandoned,
     ReplicationConnection,
     ServerIdentity,
     connect,
@@ -73,6 +74,7 @@ class Keeper:
         self._poll.register(orders, select.POLLIN)
         self._polled: tuple[int, int] | None = None
         self._store: Store | None = None
+        self._abandoned: Abandoned = {}
         self._report = KeeperReport(KeeperState.CONNECTING)
         self._report_at: float = clock.monotonic() + REPORT_EVERY_S  # The first order comes sooner.
         self._retry_s = FIRST_RETRY_S
@@ -134,7 +136,8 @@ class Keeper:
                 store.require_room()
         name = store.name or new_name()
         try:
-            with contextlib.closing(connect(source, name, self._wait)) as connection:
+            connection = connect(source, name, self._wait, self._abandoned)
+            with contextlib.closing(connection):
                 server = connection.identify()
                 _check_server(server, source)
                 with self._store_errors():

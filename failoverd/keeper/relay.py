@@ -25,7 +25,7 @@ from failoverd.core.facts.keeper import (
 )
 from failoverd.core.facts.reserved_names import TRIAL_LOGIN_NAME
 from failoverd.keeper.authentication import LoginError
-from failoverd.keeper.connection import ServerIdentity, connect
+from failoverd.keeper.connection import Abandoned, ServerIdentity, connect
 from failoverd.keeper.control import Order, Source, decode_order, decode_report, encode_order
 from failoverd.keeper.lease import extend_leases
 from failoverd.keeper.protocol import ProtocolError, ServerError
@@ -46,6 +46,7 @@ class Relay:
         self._listener = socket.socket(socket.AF_UNIX)
         self._order: Order | None = None
         self._report = KeeperReport(KeeperState.CONNECTING)
+        self._abandoned: Abandoned = {}
         self._unattended: Order | None = None
         """The order whose lease is extended. There is none while a daemon is connected."""
 
@@ -156,7 +157,8 @@ class Relay:
     def _identify(self, standby: Source) -> ServerIdentity | None:
         """Return a standby's history and position, or None unless it answers for this cluster."""
         try:
-            with contextlib.closing(connect(standby, TRIAL_LOGIN_NAME, self._wait)) as connection:
+            connection = connect(standby, TRIAL_LOGIN_NAME, self._wait, self._abandoned)
+            with contextlib.closing(connection):
                 server = connection.identify()
         except (OSError, LoginError, ProtocolError, ServerError):
             return None

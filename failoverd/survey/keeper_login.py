@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import select
 import ssl
+import threading
 
 from failoverd import clock
 from failoverd.config.files import SecretMissing
@@ -13,10 +14,14 @@ from failoverd.core.facts.reserved_names import TRIAL_LOGIN_NAME
 from failoverd.core.facts.values import SystemIdentifier, Timeline
 from failoverd.effects.context import Node
 from failoverd.keeper.authentication import LoginError
-from failoverd.keeper.connection import connect
+from failoverd.keeper.connection import Abandoned, connect
 from failoverd.keeper.control import Source
 from failoverd.keeper.protocol import ProtocolError, ServerError
 from failoverd.resolver import RESOLVER
+
+_ABANDONED: Abandoned = {}
+_TURNS: dict[tuple[str, int], threading.Lock] = {}
+"""The trials of one server take turns, so that a stall leaves only one login there."""
 
 
 async def try_keeper_login(node: Node, within_s: float) -> str | None:
@@ -30,7 +35,9 @@ async def try_keeper_login(node: Node, within_s: float) -> str | None:
 
     def log_in() -> None:
         order = KeeperOrder(node.name, SystemIdentifier(""), Timeline(0), None)
-        connect(keeper_source(node, order), TRIAL_LOGIN_NAME, wait).close()
+        source = keeper_source(node, order)
+        with _TURNS.setdefault((source.host, source.port), threading.Lock()):
+            connect(source, TRIAL_LOGIN_NAME, wait, _ABANDONED).close()
 
     try:
         async with asyncio.timeout(within_s):

@@ -103,7 +103,7 @@ async def test_keeper_extends_only_its_own_lease_while_no_daemon_runs(gated, sta
     async with running_keeper(work_dir / "wal", work_dir) as keeper:
         await keeper.follow(primary)
         with (
-            contextlib.closing(connect(login, "unchanged", lease._wait)) as session,
+            contextlib.closing(connect(login, "unchanged", lease._wait, {})) as session,
             (work_dir / "lock").open("w") as daemon,
         ):
 
