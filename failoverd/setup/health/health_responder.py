@@ -95,7 +95,9 @@ ExecStart=-{path}
 StandardInput=socket
 StandardError=null
 RuntimeMaxSec=6
-KillSignal=SIGKILL
+# A login that the server has not answered outlives its request, so that no other one is added.
+SendSIGKILL=no
+TimeoutStopSec=100ms
 LogLevelMax=notice
 {sandbox}"""
 

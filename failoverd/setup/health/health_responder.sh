@@ -11,7 +11,7 @@
 #   role, passfile              the role for all queries, and its password for the upstream server
 #   standby_file                exists from a start as a standby until failoverd confirms a promotion
 #   unit, gate_file             the server's systemd unit, and the drop-in that runs the start gate
-#   cache_file                  where the last known role is kept; the lag goes into CACHE_FILE.lag
+#   cache_file                  where the last known role is kept; other files are named CACHE_FILE.*
 #   drain_file                  a file that takes this standby out of the read pools while it exists
 #
 # Starting psql costs more than all the rest, so most requests are answered from the results of an
@@ -170,13 +170,41 @@ parse_lag() {
 	if [ -n "$bytes" ]; then MAX_BYTES=$limit; else MAX_MS=$limit; fi
 }
 
-# query HOST PORT [PSQL_ARGUMENT...]
+# A login that waits for a lock stays on the server even if its client has gone. So one psql at a time
+# queries each server, and keeps the lock on descriptor 9 until it is answered, however late that is.
+# take_turn SERVER: wait for that lock. Without a usable file, go on without it.
+take_turn() {
+	{ true >>"$cache_file.turn.$1"; } 2>/dev/null || return 0
+	exec 9<"$cache_file.turn.$1"
+	flock -w "$CONNECT_S" 9 2>/dev/null || [ $? != 1 ]
+}
+
+end_turn() { exec 9<&-; }
+
+# query ON_ANSWER HOST PORT [PSQL_ARGUMENT...]: set ROWS, or fail. Status 2 means that psql is still
+# waiting. It outlives this script, and ON_ANSWER is called with its ROWS even then.
 query() {
+	ROWS=$(
+		{
+			(
+				trap '' TERM # systemd sends it when a request's service ends
+				on_answer=$1
+				shift
+				ROWS=$(run_psql "$@") && "$on_answer" && printf '%s\n' "$ROWS"
+			) </dev/null 2>/dev/null &
+		} | timeout "$((CONNECT_S + STATEMENT_S))" cat
+	) || return 2
+	[ -n "$ROWS" ]
+}
+
+# The TCP timeouts end psql if the server's host is lost.
+run_psql() {
 	query_host=$1 query_port=$2
 	shift 2
-	PGCONNECT_TIMEOUT=$CONNECT_S PGAPPNAME=failoverd-health PGPASSFILE=$passfile PGGSSENCMODE=disable \
+	PGCONNECT_TIMEOUT=0 PGAPPNAME=failoverd-health PGPASSFILE=$passfile PGGSSENCMODE=disable \
 		PGOPTIONS="-c statement_timeout=${STATEMENT_S}s"' -c search_path=pg_catalog -c default_transaction_read_only=on -c default_transaction_isolation=read\ committed' \
-		exec "$bin_dir/psql" -XAtqw -v ON_ERROR_STOP=1 -h "$query_host" -p "$query_port" -U "$role" -d postgres "$@" 2>/dev/null
+		exec "$bin_dir/psql" -XAtqw -v ON_ERROR_STOP=1 -h "$query_host" -p "$query_port" -U "$role" \
+		-d "dbname=postgres tcp_user_timeout=${CONNECT_S}000 keepalives_idle=1 keepalives_interval=1" "$@"
 }
 
 # A standby is usable once it has streamed since its start. That excludes a fenced old primary, which
@@ -340,30 +368,48 @@ note_receiver() {
 	[ "$current_at" -le "$CURRENT_AT" ] || CURRENT_AT=$current_at
 }
 
+parse_role() {
+	IFS='|'
+	# shellcheck disable=SC2086 # split the row into columns
+	set -- ${ROWS%%"$LF"*}
+	unset IFS
+	ROLE=replica HAS_STREAMED=${2:-f} SERVER_PID=${3:-0}
+	[ "${1-}" != f ] || ROLE=primary HAS_STREAMED=t
+}
+
+# shellcheck disable=SC2317 # query calls it
+save_role() {
+	parse_role
+	echo "$NOW_MS $ROLE $SERVER_PID $HAS_STREAMED" >"$cache_file" || :
+}
+
 # Set ROLE, HAS_STREAMED and SERVER_PID. If the check needs it, also query the WAL receiver.
 query_local_server() {
 	ROLE=unknown HAS_QUERIED=yes FACTS='' LIFETIME_MS=$CACHE_MS
 	case $socket_dir in
 	/*) exists "$socket_dir/.s.PGSQL.$port" || fail 'PostgreSQL does not accept connections' ;;
 	esac
-	LIFETIME_MS=$REFUSAL_MS
+	has_turn=yes facts_so_far=$FACTS
+	take_turn local || has_turn=no
+	# Another request may have got the answer meanwhile.
+	if [ "$NEEDS_RECEIVER" = no ] && read_role_from_cache; then end_turn && return; fi
+	ROLE=unknown FACTS=$facts_so_far LIFETIME_MS=$REFUSAL_MS
+	[ "$has_turn" = yes ] || fail 'PostgreSQL does not accept connections'
 	set -- -c "$ROLE_QUERY"
 	[ "$NEEDS_RECEIVER" = no ] || { receiver_query && set -- "$@" -c "$RECEIVER_QUERY"; }
-	if ! rows=$(query "$socket_dir" "$port" "$@" </dev/null); then
+	query save_role "$socket_dir" "$port" "$@"
+	query_status=$?
+	end_turn
+	[ "$query_status" != 2 ] || fail 'PostgreSQL does not accept connections'
+	if [ "$query_status" != 0 ]; then
 		forget_replication
 		read_role_from_processes
 		return
 	fi
 	if [ "$NEEDS_RECEIVER" = yes ]; then
-		case $rows in *"$LF"*) note_receiver "${rows#*"$LF"}" ;; *) note_receiver '' ;; esac
+		case $ROWS in *"$LF"*) note_receiver "${ROWS#*"$LF"}" ;; *) note_receiver '' ;; esac
 	fi
-	IFS='|'
-	# shellcheck disable=SC2086 # split the row into columns
-	set -- ${rows%%"$LF"*}
-	unset IFS
-	ROLE=replica HAS_STREAMED=${2:-f} SERVER_PID=${3:-0}
-	[ "${1-}" != f ] || ROLE=primary HAS_STREAMED=t
-	{ echo "$NOW_MS $ROLE $SERVER_PID $HAS_STREAMED" >"$cache_file"; } 2>/dev/null
+	parse_role
 	note_role "$NOW_MS"
 }
 
@@ -395,17 +441,19 @@ check_primary() {
 # conninfo from that name onwards, in hexadecimal so that it needs no quoting.
 query_upstream() {
 	HAS_QUERIED=yes
-	row=$(query "$SENDER_HOST" "$SENDER_PORT" -c "
+	take_turn "${SENDER_HOST##*/}.$SENDER_PORT" || fail 'the upstream server does not answer'
+	query true "$SENDER_HOST" "$SENDER_PORT" -c "
 select case when not pg_is_in_recovery() then pg_current_wal_flush_lsn()
             else (select flushed_lsn from pg_stat_get_wal_receiver()) end - '0/0',
        bool_or(w.sync_state in ('sync', 'quorum'))
   from pg_stat_get_wal_senders() w, pg_stat_get_activity(w.pid) a
  where a.client_addr is not distinct from inet_client_addr()
    and starts_with(convert_from(decode('$NAME_HEX', 'hex'), 'UTF8'), a.application_name || ' ')
-" </dev/null) || fail 'the upstream server does not answer'
-	[ -n "${row%|*}" ] || fail 'the upstream server is a standby that is not streaming'
-	[ -n "${row#*|}" ] || fail 'the upstream server does not list this standby'
-	UPSTREAM=${row%|*} HEARD_AT=$NOW_MS SYNCHRONOUS=${row#*|} SYNCHRONOUS_AT=$NOW_MS
+" || fail 'the upstream server does not answer'
+	end_turn
+	[ -n "${ROWS%|*}" ] || fail 'the upstream server is a standby that is not streaming'
+	[ -n "${ROWS#*|}" ] || fail 'the upstream server does not list this standby'
+	UPSTREAM=${ROWS%|*} HEARD_AT=$NOW_MS SYNCHRONOUS=${ROWS#*|} SYNCHRONOUS_AT=$NOW_MS
 	[ "$UPSTREAM" -gt "$REPLAYED" ] || CURRENT_AT=$NOW_MS
 }
 

@@ -122,7 +122,7 @@ take_back() {
 	systemctl stop 'failoverd-health@*.service'
 	[ ! -e "$units/failoverd-health.service" ] || systemctl stop failoverd-health.service
 	remove_files "$units/$socket" "$units/$service" "$units/$unused_service" "$path.py" "$path"
-	remove_files "$passfile" "$drain_file" "$cache_file" "$cache_file.lag"
+	remove_files "$passfile" "$drain_file" "$cache_file" "$cache_file".*
 	remove_files ${standby_file:+"$standby_file" "$link"}
 	rmdir "${passfile%/*}" "${cache_file%/*}" ${standby_file:+"${standby_file%/*}"} 2>/dev/null || :
 	systemctl daemon-reload

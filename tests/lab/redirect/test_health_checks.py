@@ -25,6 +25,12 @@ SETUP = block("load-balancers.md", "--applications", __file__).strip()
 NO_WAITING = {"failover": {"cooldown": "0s"}, "rejoin_delay": "1s"}
 
 
+def pretend_old_systemd(host):
+    """Report the systemd of CentOS 7, so that each request to this host starts a service."""
+    old = '#!/bin/sh\n[ "$1" != --version ] || exec echo systemd 219\nexec /usr/bin/systemctl "$@"'
+    host.run(["install", "-D", "-m", "755", "/dev/stdin", "/usr/local/bin/systemctl"], input=old)
+
+
 def install_responder(cluster):
     result = cluster.monitor.run(["sh", "-c", f"{SETUP} --yes"], check=False, timeout_s=300)
     assert result.returncode == 0, result.stdout + result.stderr
@@ -87,9 +93,7 @@ def test_answer_for_a_balancer_ends_in_a_passing_check_that_notices_a_lost_strea
     cluster.create_cluster()
     monitor, (pg1, pg2) = cluster.monitor, cluster.servers
     pg1.sql("revoke connect on database postgres from public")
-    # pg2 reports the systemd of CentOS 7, and so gets the units for that version.
-    old = '#!/bin/sh\n[ "$1" != --version ] || exec echo systemd 219\nexec /usr/bin/systemctl "$@"'
-    pg2.run(["install", "-D", "-m", "755", "/dev/stdin", "/usr/local/bin/systemctl"], input=old)
+    pretend_old_systemd(pg2)
     cluster.prepare_login()
     terminal = ["script", "-qefc", "failoverd setup pg1 pg2", "/dev/null"]
     done = monitor.run(terminal, input="4\ny\nn\ny\n", check=False, timeout_s=300)
@@ -114,6 +118,34 @@ def test_answer_for_a_balancer_ends_in_a_passing_check_that_notices_a_lost_strea
     )
     assert status_of(monitor, pg2, "/replica") == 200
     assert "kept" not in monitor.failoverd("setup", "--undo", "--yes", timeout_s=300).stdout
+
+
+@pytest.mark.campaign
+def test_locked_catalog_leaves_one_login_of_either_kind_of_responder(lab):
+    cluster = InstalledCluster(lab, 1, DebianServer)
+    cluster.create_cluster()
+    monitor, (pg1, pg2) = cluster.monitor, cluster.servers
+    pretend_old_systemd(pg2)
+    cluster.run_setup("--health-port", "8008")
+    monitor.systemctl("stop", "failoverd")
+    waiting = ["pgrep", "-f", f"^postgres: .*{ACCOUNT} .* waiting"]
+
+    def statuses():
+        return [status_of(monitor, host, "/health") for host in (pg1, pg2)]
+
+    with ThreadPoolExecutor() as pool:
+        lock = "set lock_timeout = 0; begin; lock pg_class; select pg_switch_wal(), pg_sleep(600)"
+        holder = pool.submit(pg1.run, ["su", "postgres", "-c", f"psql -c '{lock}'"],
+                             check=False, timeout_s=600)  # fmt: skip
+        try:
+            cluster.wait_until(lambda: statuses() == [503, 503], 60, "both checks fail")
+            assert [statuses() for _ in range(5)] == [[503, 503]] * 5
+            assert [len(host.run(waiting).stdout.split()) for host in (pg1, pg2)] == [1, 1]
+        finally:
+            backend = pg1.run(["pgrep", "-f", r"^postgres: .*postgres \[local\] SELECT"]).stdout
+            pg1.run(["kill", "-INT", *backend.split()])
+        holder.result()
+    cluster.wait_until(lambda: statuses() == [200, 200], 5, "both checks pass")
 
 
 @pytest.mark.campaign

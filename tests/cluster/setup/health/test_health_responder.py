@@ -6,6 +6,7 @@ import json
 import os
 import signal
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -15,6 +16,7 @@ from failoverd.demo import postgres
 from failoverd.setup.health.health_responder import ACCOUNT, role_statements
 from tests.cluster.harness import servers
 from tests.cluster.harness.responder import counting_programs, program_for
+from tests.cluster.harness.stalls import locked, waiting_logins
 from tests.support.health_checks import request, status_of
 
 PATHS = ("/primary", "/replica", "/read-only", "/sync", "/async", "/read-only-sync", "/health")
@@ -174,3 +176,39 @@ def test_every_path_has_the_same_status_for_each_method_and_alias(primary, stand
             for method in ("HEAD", "OPTIONS"):
                 response = respond(server, request(path, method))
                 assert (status_of(response), response[-4:]) == (expected, b"\r\n\r\n"), path
+
+
+def statuses_at_once(server, path, count=4):
+    with ThreadPoolExecutor(count) as pool:
+        return set(pool.map(lambda _: answer(server, path)[0], range(count)))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("catalog", ["pg_class", "pg_authid"])
+def test_locked_catalog_fails_every_check_with_one_login_until_it_is_released(primary, catalog):
+    with locked(primary, catalog):
+        assert (
+            statuses_at_once(primary, "/primary") == statuses_at_once(primary, "/health") == {503}
+        )
+        assert waiting_logins(primary, ACCOUNT) == 1
+    assert statuses_at_once(primary, "/primary") == {200}
+
+
+@pytest.mark.long
+def test_stalled_upstream_gets_one_login(primary, standby):
+    with locked(primary, "pg_class"):
+        # The standby replays the lock too, so its own answers come from a stand-in.
+        local = 'case "$*" in *pg_stat_get_wal_senders*) exec "$real" "$@" ;; esac\n'
+        local += f"echo 't|t|0\n1|1|0|0|1|{primary.port}|127.0.0.1|00'"
+        bin_dir = servers.programs_with_stand_in(standby, "psql", local)
+        for _ in range(3):
+            reply = answer(standby, "/async", bin_dir=bin_dir)
+            assert reply == (503, "the upstream server does not answer")
+        assert waiting_logins(primary, ACCOUNT) == 1
+
+
+@pytest.mark.long
+def test_concurrent_checks_of_a_slow_server_share_one_login(primary):
+    postgres.sql(primary, "alter system set pre_auth_delay = 1; select pg_reload_conf()")
+    servers.wait_until(lambda: postgres.sql(primary, "show pre_auth_delay") == "1s", "it is slow")
+    assert statuses_at_once(primary, "/primary", 8) == {200}
