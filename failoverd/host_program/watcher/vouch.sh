@@ -4,7 +4,7 @@
 # a restart, so a frozen standby that has it shows that the lease was not released.
 
 MARKER=failoverd_armed_ HOLD_SUFFIX=_held
-ASK_SECONDS=__ANSWER_WITHIN_S__ ASK_OPTIONS='' ASK_PREFIX='' ASK_PASSFILE=pgpass ASK_BY_NAME=no
+ASK_SECONDS=__ANSWER_WITHIN_S__ ASK_CONNECT_S=2 ASK_RUNNER='' ASK_PREFIX='' ASK_PASSFILE=pgpass ASK_BY_NAME=no
 
 # on_peer NAME ARGUMENT...: run psql on a replication connection to that peer. It uses a WAL sender,
 # so it works even if all ordinary connections are taken.
@@ -27,11 +27,15 @@ with_other_password() {
 	return "$peer_failure"
 }
 
-timed_peer_psql() { peer_psql "$ASK_PREFIX timeout -k 1 $ASK_SECONDS" "$@" </dev/null; }
+timed_peer_psql() { peer_psql "${ASK_RUNNER:-$ASK_PREFIX timeout -k 1 $ASK_SECONDS}" "$@" </dev/null; }
 
 # peer_psql PREFIX NAME ARGUMENT...: PREFIX is a wrapper command such as `timeout`.
+#
+# The watcher's psql waits for as long as the peer's host responds (watcher_logins.sh).
 peer_psql() {
-	words=$1 conninfo=$LINE_END$FD_peers
+	words=$1 ASKED_PEER=$2 conninfo=$LINE_END$FD_peers timeouts=''
+	[ -z "$ASK_RUNNER" ] ||
+		timeouts="connect_timeout=0 tcp_user_timeout=${ASK_CONNECT_S}000 keepalives=1 keepalives_idle=1 keepalives_interval=1"
 	case $conninfo in *"$LINE_END$2 "*) conninfo=${conninfo#*"$LINE_END$2 "} ;; *) return 2 ;; esac
 	shift 2
 	conninfo=${conninfo%%"$LINE_END"*}
@@ -40,7 +44,7 @@ peer_psql() {
 	! read -r password_line <"$LEASE/pgpass" || [ -z "$password_line" ] || passfile=PGPASSFILE=$LEASE/$ASK_PASSFILE
 	# shellcheck disable=SC2086 # split the command prefix into words
 	$words $AS_WATCHER env "$passfile" PGGSSENCMODE=disable "$FD_bin_dir/psql" -X -w -q -A -t -v VERBOSITY=sqlstate \
-		-d "$conninfo replication=true $ASK_OPTIONS options='-c default_transaction_read_only=off'" "$@"
+		-d "$conninfo replication=true $timeouts options='-c default_transaction_read_only=off'" "$@"
 }
 
 # Succeed if some peer is no witness. A fence proof does not wait for its freeze, so it must not

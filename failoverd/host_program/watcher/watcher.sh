@@ -75,6 +75,7 @@ run_main_loop() {
 	LOGGED_IN=0 VERIFIED=0 UNITS_SUM=0 ENDED_JOBS='' TICKER='' TICKER_STARTED=0 BEAT_DUE=0
 	LATE_TICK=0 STARVED_SINCE=0 STALLED=0 LAST_REFUSED=0 SUSPENDED_PIDS='' BACKEND='' RENEWER='' RETAINED=0
 	SERVER='' SEARCHED=0 GONE=0 EXITED=no CRASH_STARTS=0 CRASH_STARTED=0
+	ASK_RUNNER=run_peer_command HAS_ANSWERED=no
 	read_started "$$" && BEGAN=$STARTED && become_only_watcher && open_run || exit 1
 	# Where the kernel schedules each session as a group, the unit's Nice counts only within it.
 	[ "$IN_UNIT" = no ] || { echo -20 >/proc/self/autogroup; } 2>/dev/null
@@ -305,7 +306,7 @@ is_serving() {
 # The grant counts from the end of the login, which takes most of the round trips. On a link that
 # replication saturates, a grant that included the login would have ended before it arrived.
 ask_witness() {
-	ASK_SECONDS=6 ASK_OPTIONS=connect_timeout=5
+	ASK_SECONDS=6 ASK_CONNECT_S=5
 	needs_login || ASK_PASSFILE=no-password
 	# shellcheck disable=SC2016 # psql's shell expands it
 	vouches "$1" -c '\! read -r seconds _ </proc/uptime && echo "logged_in=${seconds%.*}${seconds#*.};"' || {

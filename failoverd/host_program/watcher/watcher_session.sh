@@ -133,13 +133,14 @@ open_witness_session() {
 	SESSION_WITNESS=${BEST_WITNESS:-${WITNESSES%% *}}
 	rm -f "$RUN/questions" && mkfifo "$RUN/questions" || return 1
 	exec 4<>"$RUN/questions"
-	ASK_OPTIONS=connect_timeout=5 peer_psql exec "$SESSION_WITNESS" -v ON_ERROR_STOP=1 <"$RUN/questions" >&6 2>/dev/null 4>&- 7<&- 8>&- &
+	ASK_CONNECT_S=5 peer_psql exec_peer_session "$SESSION_WITNESS" -v ON_ERROR_STOP=1 <"$RUN/questions" >&6 2>/dev/null 4>&- 7<&- 8>&- &
 	WITNESS_PSQL=$!
 }
 
 # note_answer SYSTEM_IDENTIFIER TIMELINE 'POSITION READ_ONLY SLOT'. After a refusal the question
 # stays open, so that the other witnesses are asked.
 note_answer() {
+	HAS_ANSWERED=yes
 	# shellcheck disable=SC2086 # split into columns
 	judge_peer "$SESSION_WITNESS" "$1" "$2" $3 || { note_refusal && return; }
 	asked_at=$QUESTION QUESTION=0 withdrawal=$WITHDRAWS WITHDRAWS=no
@@ -153,6 +154,13 @@ note_answer() {
 close_witness_session() {
 	[ -n "$WITNESS_PSQL" ] || return 0
 	exec 4>&-
-	if has_ended "$WITNESS_PSQL" questions; then forget_job "$WITNESS_PSQL"; else end_job "$WITNESS_PSQL"; fi
-	WITNESS_PSQL='' QUESTION=0 WITHDRAWS=no
+	if has_ended "$WITNESS_PSQL" questions; then
+		forget_job "$WITNESS_PSQL"
+	elif [ "$HAS_ANSWERED" = yes ]; then
+		end_job "$WITNESS_PSQL"
+	else
+		in_background abandon_login "$WITNESS_PSQL"
+		forget_job "$WITNESS_PSQL"
+	fi
+	WITNESS_PSQL='' QUESTION=0 WITHDRAWS=no HAS_ANSWERED=no
 }

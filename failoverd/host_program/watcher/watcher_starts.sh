@@ -145,6 +145,8 @@ awaits_reaping() {
 ask_all_peers() {
 	[ -n "$FD_peers" ] || refuse_restart "there is no other node to ask"
 	peers=$(printf '%s\n' "$FD_peers" | cut -d ' ' -f 1)
+	# Slow peers could otherwise be free in turns, and never answer in the same round.
+	for peer_name in $peers; do may_log_in "$peer_name" || refuse_restart "$peer_name does not answer"; done
 	answers=$(
 		ASK_BY_NAME=yes # After a power cut, another node may have a peer's last known address.
 		for peer_name in $peers; do

@@ -107,10 +107,13 @@ class GatedPrimary:
 
     def send_renewal(self) -> int:
         """Renew the lease without the delay of a session or a host call, and return the time."""
-        fifo, sent_cs = next(_run_directories(self.server)) / "events", uptime_cs()
-        with fifo.open("r+b", buffering=0) as events:
-            events.write(f"renews {EPOCH} {sent_cs}\n".encode())
+        sent_cs = uptime_cs()
+        self.send_event(f"renews {EPOCH} {sent_cs}")
         return sent_cs
+
+    def send_event(self, event: str) -> None:
+        with (next(_run_directories(self.server)) / "events").open("r+b", buffering=0) as events:
+            events.write(f"{event}\n".encode())
 
     async def switch_state(self) -> str:
         return (await self.host.call("dead_man_status")).field("verdict")
