@@ -23,6 +23,7 @@ from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.dead_man import (
     Arming,
     HostClockReading,
+    Phase,
     Renewals,
     after_acknowledgment,
     after_request,
@@ -31,6 +32,8 @@ from failoverd.core.facts.dead_man import (
     sent_by_host_clock,
 )
 from failoverd.core.facts.values import Instant
+from failoverd.core.facts.watcher_report import RELEASED, WatcherReport
+from failoverd.core.reconcile.dead_man_conditions import too_slow_text
 from failoverd.core.reconcile.dead_man_lease import arming_to_renew, is_worth_holding
 from failoverd.core.state.events import DeadManLost
 from failoverd.daemon.poll_schedule import sleep_until_beat
@@ -82,6 +85,8 @@ class DeadManRenewal:
         self._session: tuple[Node, SqlSession] | None = None
         self._sql_acknowledged_at = Instant(-FRESH_S)
         self._watcher_seen_at = Instant(-math.inf)
+        self._quickest_s = math.inf
+        """The shortest time in which the session has answered, which is due to the distance."""
         self._clock: tuple[Node, HostClockReading] | None = None
         self._failed_at: Instant | None = None
         """When the first renewal since the last acknowledgment went unanswered."""
@@ -155,7 +160,10 @@ class DeadManRenewal:
         has_answered, report = await lease_session.read_watcher(session, RENEW_LIMIT_S)
         if report is not None:
             self._watcher_seen_at = clock.boottime()
-        if report is not None and self._note_request(node, clock.boottime()):
+            self._note_pace(node, self._watcher_seen_at - asked_at)
+        if report is not None and self._must_release(arming, node, report):
+            await lease_session.request_release(session, arming.epoch, report, RENEW_LIMIT_S)
+        elif report is not None and self._note_request(node, clock.boottime()):
             await lease_session.renew(session, arming.epoch, report, RENEW_LIMIT_S)
         if report is None or report.is_stalled or report.name not in arming.names:
             if has_answered:
@@ -166,9 +174,30 @@ class DeadManRenewal:
         else:  # It runs, but the last renewals have not reached it.
             self.renewals, self._failed_at = replace(self.renewals, unwatched_since=None), None
 
+    def _note_pace(self, node: Node, took_s: float) -> None:
+        self._quickest_s = min(self._quickest_s, took_s)
+        node.address.budget.pace.note_answer(took_s - self._quickest_s, clock.monotonic())
+
+    def _must_release(self, arming: Arming, node: Node, report: WatcherReport) -> bool:
+        """Give up a lease that an overloaded host would lose. Return whether to release it now.
+
+        This session is the only way to that host that needs no new process there.
+        """
+        pace, now = node.address.budget.pace, clock.monotonic()
+        if report.name == RELEASED or not pace.is_slow(now):
+            return False
+        if report.is_starved and report.name in arming.names and pace.is_overloaded(now):
+            why = too_slow_text(self._watched.machine)
+            self._on_lost(DeadManLost(report.name, why, is_overloaded=True))
+        current = self._arming
+        return (
+            current is not None and current.phase is Phase.DISARMING and current.node == node.name
+        )
+
     async def _open_session(self, node: Node) -> SqlSession | None:
         if self._session is None or self._session[0] is not node or not self._session[1].usable:
             self._close_session()
+            self._quickest_s = math.inf
             _, session = await connect(
                 node.address, clock.monotonic, RENEW_LIMIT_S, purpose=Purpose.PROBE
             )

@@ -34,7 +34,7 @@ from failoverd.core.transitions import TWO_LOOKS_APART_S
 from failoverd.daemon.disk_space import DiskSpace
 from failoverd.probe.node import Attention
 from failoverd.transport.budget import LEAST_REST_PER_CALL, HostBudget
-from failoverd.transport.pace import Pace
+from failoverd.transport.pace import SLOW_S, Pace
 from failoverd.transport.ssh import SshConnectionPool
 
 HOST_LOOK_EVERY_S = 10.0
@@ -209,6 +209,24 @@ class PollSchedule:
             explains_stall=host and _needs_stall_explained(machine, name),
             explains_failed_start=name in machine.restarts and machine.restarts[name].has_failed,
         )
+
+
+LONGEST_SLOWDOWN = 4
+"""How many times as long as configured the interval between a slow server's polls may get."""
+
+
+def poll_interval_s(pace: Pace, now: Instant, machine: Machine, policy: Policy) -> float:
+    """Return the interval between a node's routine polls, which slow answers lengthen.
+
+    That is not done if it could add to the writes that a failover may lose unseen.
+    """
+    is_fence_impossible = policy.dead_man is not None and machine.dead_man is None
+    if policy.max_unseen_writes_s is not None and not is_fence_impossible:
+        return policy.interval_s
+    if not pace.is_still_slow(now):
+        return policy.interval_s
+    slowdown = min(LONGEST_SLOWDOWN, math.ceil(pace.lasting_delay_s(now) / SLOW_S))
+    return policy.interval_s * slowdown
 
 
 def _is_primary_merely_slow(machine: Machine) -> bool:

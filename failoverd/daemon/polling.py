@@ -24,6 +24,7 @@ from failoverd.daemon.poll_schedule import (
     keeps_beat,
     next_beat,
     next_look_at,
+    poll_interval_s,
 )
 from failoverd.effects.attempt import ROLE
 from failoverd.effects.context import LOCAL_ROUND_TRIP_S, EffectContext, Node
@@ -244,7 +245,10 @@ class Polling:
             machine, policy = self._watched.machine, self._watched.policy
             primary = machine.memory.primary
             if self._is_calm:
-                beat = next_beat(now, policy.interval_s, self._phase_s)
+                pace = self._watched.nodes[name].address.budget.pace
+                interval_s = poll_interval_s(pace, now, machine, policy)
+                rested_at = Instant(now + interval_s - policy.interval_s)
+                beat = next_beat(rested_at, policy.interval_s, self._phase_s)
             elif now >= beat or not keeps_beat(cause, is_primary=name == primary):
                 beat = Instant(now + policy.interval_s)
             node = self._watched.nodes.get(primary) if primary is not None else None

@@ -29,6 +29,7 @@ The host waits up to 4 s for its lock, and up to 3 s for the switch's watcher pr
 DISARM_LIMIT_S = 2.0
 RELEASE_LIMIT_S = 2.5
 """How long to wait for a release over SQL. The watcher reads requests once a second."""
+SLOW_RELEASE_LIMIT_S, SLOW_RELEASE_READ_S = 20.0, 1.0
 
 
 async def arm(effect: ArmDeadMan, context: EffectContext) -> DeadManArmed:
@@ -52,6 +53,7 @@ async def arm(effect: ArmDeadMan, context: EffectContext) -> DeadManArmed:
         "dead_man_arm",
         facts,
         ARM_LIMIT_S,
+        expires=centiseconds(facts.uptime_s + effect.ttl_s),  # The host refuses it then anyway.
         sent=centiseconds(facts.uptime_s),
         ttl=centiseconds(effect.ttl_s),
         hold=centiseconds(HOLD_S),
@@ -90,6 +92,9 @@ async def _lease_arguments(effect: ArmDeadMan, attempt: Attempt) -> dict[str, st
 async def disarm(effect: DisarmDeadMan, context: EffectContext) -> DeadManDisarmed:
     """Disarm the dead-man switch over SSH, or else over SQL. Raises NotDone if both fail."""
     attempt = Attempt(context, effect.node, "not_disarmed", effect.epoch)
+    sentence = f"{effect.node}'s dead-man switch is disarmed"
+    if await _is_released_by_renewals(attempt):
+        return DeadManDisarmed(attempt.evidence(sentence))
     asked_at = context.monotonic()
     # This operation does not read the data directory, whose disk may be hung.
     answer = await attempt.ask("dead_man_status", DISARM_LIMIT_S)
@@ -101,11 +106,26 @@ async def disarm(effect: DisarmDeadMan, context: EffectContext) -> DeadManDisarm
             )
         answer = await attempt.act("dead_man_disarm", clock, DISARM_LIMIT_S)
     if answer.done or (answer.outcome is not Outcome.OK and await _release_over_sql(attempt)):
-        return DeadManDisarmed(attempt.evidence(f"{effect.node}'s dead-man switch is disarmed"))
+        return DeadManDisarmed(attempt.evidence(sentence))
     reason = FIRED if answer.field("verdict") == FIRED else ""
     if answer.exit_status == HostExit.STALE_EPOCH:
         reason = STALE_EPOCH
     raise attempt.not_done(failure_text(answer), reason)
+
+
+async def _is_released_by_renewals(attempt: Attempt) -> bool:
+    """Wait for the release that daemon/dead_man_renewal.py sends to an overloaded primary."""
+    context = attempt.context
+    is_lease = context.arming is not None and context.arming.lease
+    deadline = context.monotonic() + SLOW_RELEASE_LIMIT_S
+    if not (is_lease and attempt.node.address.budget.pace.is_overloaded(context.monotonic())):
+        return False
+    while context.monotonic() < deadline and (session := context.held(attempt.name)):
+        has_answered, report = await lease_session.read_watcher(session, DISARM_LIMIT_S)
+        if has_answered and (report is None or report.name == RELEASED):
+            return report is not None
+        await asyncio.sleep(SLOW_RELEASE_READ_S)
+    return False
 
 
 async def _release_over_sql(attempt: Attempt) -> bool:

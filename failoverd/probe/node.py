@@ -82,6 +82,9 @@ class Attention:
     """
 
 
+OVERLOADED_PROBE_S = 2.5
+"""A host whose probe takes longer could not arm the dead-man switch within its TTL."""
+
 FIND_S = 3.0
 """The minimum timeout for detecting a server's installation on its host."""
 
@@ -254,10 +257,16 @@ class NodeProbe:
             or result.fresh.outcome is Outcome.OUR_FAULT,
             installation=installation,
             is_slow=bool(self._budget.pace.lasting_delay_s(self._monotonic())),
+            is_overloaded=self._is_overloaded(),
             late_answer_at=None
             if self._late_answer_at == earlier_answer_at
             else self._late_answer_at,
         )
+
+    def _is_overloaded(self) -> bool:
+        now, pace, host = self._monotonic(), self._budget.pace, self._host.budget
+        probe_s = host.last_probe_s if pace.is_slow(now) else host.probe_s
+        return pace.is_overloaded(now) or probe_s > OVERLOADED_PROBE_S
 
     def _note_pace(self, result: SqlRound, began: Instant, lag_s: float) -> None:
         """Record how much longer this round's answers took than the distance explains."""

@@ -284,7 +284,7 @@ class SqlProbe:
         self._ends_at = self._monotonic() + timeout_s
         earlier_status = self._status
         try:
-            if fresh_due or not self._last_fresh.ok:
+            if fresh_due or not (self._last_fresh.ok or self._is_login_too_slow()):
                 self.connect_now(timeout_s, logs_in=not is_routine or self._needs_login())
             held, server = await self._query_held(timeout_s, reads_catalogs=fresh_due)
             self._failed_rounds = 0 if held.ok else self._failed_rounds + 1
@@ -340,6 +340,11 @@ class SqlProbe:
             await self._end_test_login(session, timeout_s, is_routine=is_routine)
         self._last_fresh = fresh
         return held, server
+
+    def _is_login_too_slow(self) -> bool:
+        """Return whether the last login timed out on a server that is still slow."""
+        is_slow = self._address.budget.pace.is_still_slow(self._monotonic())
+        return is_slow and self._last_fresh.code == UNANSWERED and self.held is not None
 
     def _may_replace_held(self, held: Look) -> bool:
         """Return whether a new session should replace one that has not returned the status.

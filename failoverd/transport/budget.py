@@ -141,7 +141,7 @@ class Lane(enum.Enum):
     LEASE = enum.auto()
 
 
-REST_PER_CALL, LONGEST_REST_S = 30, 300.0
+REST_PER_CALL, LONGEST_REST_S = 30, 120.0
 """A host rests this many times as long as an inspection takes, which bounds their share of it."""
 
 LEAST_REST_PER_CALL = 3
@@ -178,6 +178,10 @@ class HostBudget:
     def probe_s(self) -> float:
         """How long a probe takes. The shorter of the last two counts, as one may have stalled."""
         return min(self._durations_s)
+
+    @property
+    def last_probe_s(self) -> float:
+        return self._durations_s[-1]
 
     @property
     def rest_s(self) -> float:

@@ -9,12 +9,15 @@ from failoverd.core.facts.values import Instant
 SLOW_S = 0.2
 """An answer is slow if it takes this much longer than the network needs."""
 
+OVERLOADED_S = 0.4
+"""The lasting delay from which a host may not keep a lease, whose renewal takes four answers."""
+
 REMEMBERED_S = 60.0
 LASTING_ANSWERS = 3
 """How many slow answers lengthen the intervals. A single stall says nothing about capacity."""
 
 TIMEOUT_PER_DELAY, LONGEST_TIMEOUT_S = 4, 5.0
-DECAY_PER_ANSWER, DECAY_PER_TIMEOUT = 0.8, 0.5
+DECAY_PER_ANSWER, DECAY_PER_TIMEOUT = 0.85, 0.5
 """How fast a longer timeout returns to the configured one. A hang must not profit from it."""
 
 INTERVAL_PER_DELAY, LONGEST_INTERVAL_S = 100, 120.0
@@ -50,6 +53,13 @@ class Pace:
             return 0.0
         delays = sorted(delay_s for at, delay_s in self._slow_answers if now - at < REMEMBERED_S)
         return delays[-LASTING_ANSWERS] if len(delays) >= LASTING_ANSWERS else 0.0
+
+    def is_still_slow(self, now: Instant) -> bool:
+        """Return whether several answers were slow, and the latest ones show no recovery."""
+        return self._delay_s >= SLOW_S / 4 and bool(self.lasting_delay_s(now))
+
+    def is_overloaded(self, now: Instant) -> bool:
+        return self.is_still_slow(now) and self.lasting_delay_s(now) >= OVERLOADED_S
 
     def interval_s(self, configured_s: float, now: Instant) -> float:
         """Return the interval of a probe that starts processes, such as a login."""

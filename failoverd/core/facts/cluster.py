@@ -556,6 +556,8 @@ class NodeReport:
     """
     is_slow: bool = stored(False, added=True)
     """Whether several of the server's recent answers were slow."""
+    is_overloaded: bool = stored(False, added=True)
+    """Whether the server or its host is too slow for the dead-man switch to be armed."""
     late_answer_at: Instant | None = stored(None, added=True)
     """When the server answered a request that had timed out, if it has since the previous round."""
 

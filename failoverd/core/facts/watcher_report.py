@@ -17,7 +17,7 @@ select application_name as name, extract(epoch from clock_timestamp() - query_st
 Role 10 is the bootstrap superuser. Unlike pg_roles, the function works while pg_authid is locked.
 """
 
-_WATCHER = re.compile(r"failoverd_(watcher|waiting) ([0-9a-z]{1,32}) ([0-9]{1,15})")
+_WATCHER = re.compile(r"failoverd_(watcher|waiting|wavering) ([0-9a-z]{1,32}) ([0-9]{1,15})")
 
 RELEASED = "released"
 STALLED_AFTER_S = 2.5
@@ -36,6 +36,8 @@ class WatcherReport:
     """A time on the host's clock that is not later than the reading of this report."""
     is_stalled: bool
     is_renewed: bool
+    is_starved: bool = False
+    """Whether the watcher runs late, and renewals are slow to reach it."""
 
 
 def parse_report(name: str, age_s: float | None) -> WatcherReport | None:
@@ -45,4 +47,6 @@ def parse_report(name: str, age_s: float | None) -> WatcherReport | None:
         return None
     age_s = max(0.0, age_s or 0.0)
     uptime_cs = int(match[3]) + int(min(age_s, MOST_AGE_S) * 100)
-    return WatcherReport(match[2], uptime_cs, age_s > STALLED_AFTER_S, match[1] == "watcher")
+    return WatcherReport(
+        match[2], uptime_cs, age_s > STALLED_AFTER_S, match[1] == "watcher", match[1] == "wavering"
+    )

@@ -12,7 +12,12 @@ from failoverd.core.facts.dead_man import FIRED, Arming, Phase
 from failoverd.core.facts.values import Epoch, Instant, NodeName, Now, in_seconds
 from failoverd.core.failover.dead_man_fence import is_same_server_run
 from failoverd.core.policy import DeadManPolicy, Policy
-from failoverd.core.reconcile.dead_man_conditions import keeps_lease, wanted_standbys, why_disarm
+from failoverd.core.reconcile.dead_man_conditions import (
+    keeps_lease,
+    too_slow_text,
+    wanted_standbys,
+    why_disarm,
+)
 from failoverd.core.reconcile.dead_man_lease import stays_armed_on_stop
 from failoverd.core.state import results
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan
@@ -49,6 +54,9 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
             return machine
         case DaemonStops():
             return disarm_dead_man(machine, "failoverd is shutting down")
+        case DeadManLost(is_overloaded=True) if arming is not None and event.name in arming.names:
+            if not machine.in_procedure:
+                return disarm_dead_man(machine, event.why)
         case DeadManLost(name=name, why=why) if arming is not None and name in arming.names:
             machine = lose_dead_man(machine, arming.node, why, now)
         case _ if arming is not None and _has_left_keeper(arming, policy):
@@ -204,6 +212,10 @@ def _without_arming_evidence(arming: Arming) -> Arming:
 
 def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: Policy) -> Machine:
     arming, wanted = machine.dead_man, wanted_standbys(machine, dead_man, now, policy)
+    if machine.primary_report.is_overloaded and not (arming and arming.can_prove):
+        # Each attempt to arm would cost the host seconds, and fail.
+        is_waiting = arming is not None and (arming.phase is Phase.LOST or arming.failed > 0)
+        return disarm_dead_man(machine, too_slow_text(machine)) if is_waiting else machine
     if arming is None:
         if isinstance(wanted, str) or not machine.can_choose_epoch:
             return machine

@@ -116,6 +116,10 @@ def wanted_standbys(
     return standbys_to_name(machine, dead_man, policy) or missing
 
 
+def too_slow_text(machine: Machine) -> str:
+    return f"{machine.memory.primary} answers too slowly to keep its lease"
+
+
 def _with_rejoins_finished(machine: Machine) -> Machine:
     """Return the state in which each rejoining node that already streams counts as a standby.
 

@@ -128,6 +128,8 @@ class DeadManLost:
 
     name: str
     why: str
+    is_overloaded: bool = stored(False, added=True)
+    """Whether it still runs, but on a host that is too slow to keep its lease."""
 
 
 @dataclass(frozen=True, slots=True)

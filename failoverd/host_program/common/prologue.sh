@@ -203,7 +203,7 @@ run_psql() {
 # system identifier than the data directory.
 sql() {
 	limit=${1:-10}
-	may_log_in "$limit" || return 124
+	await_earlier_login "$limit" || return 124
 	{
 		complaints=$({
 			printf "%s\nselect case when '%s' not in ('', system_identifier::text)

@@ -40,7 +40,7 @@ wait_for_lock() {
 
 # Succeed unless an earlier login on the Unix socket is unanswered, and stays so for as long as a new
 # one would be given. Fail like psql then. The steps of a failover always try.
-may_log_in() {
+await_earlier_login() {
 	case $FD_verb in stop | freeze | promote) return 0 ;; esac
 	name_login_probe ''
 	{ read -r LOGIN_STATUS <"$LOGIN_PROBE"; } 2>/dev/null && [ "$LOGIN_STATUS" = - ] || return 0

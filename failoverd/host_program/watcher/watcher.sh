@@ -258,7 +258,7 @@ keep_lease() {
 	case $PHASE in
 	armed)
 		keep_session
-		if is_missed; then interval=$ASK_EVERY; else interval=$REHEARSE_EVERY; fi
+		if is_missed; then interval=$ASK_EVERY; elif is_starved; then interval=$((REHEARSE_EVERY * 4)); else interval=$REHEARSE_EVERY; fi
 		[ "$((NOW - ASKED))" -lt "$interval" ] || ask_witnesses
 		if [ "$((NOW - VERIFIED))" -ge "$CHECK_EVERY" ] && [ "$MODE" != bare ] && ! is_starved; then
 			VERIFIED=$NOW
@@ -267,7 +267,10 @@ keep_lease() {
 		;;
 	expired) if is_suspended; then ask_to_continue; else keep_down; fi ;;
 	# The daemon may be waiting to see the release in the session's application_name.
-	*) if [ -n "$PSQL" ] && [ "$((NOW - RELEASED))" -lt 200 ]; then keep_session; else close_session; fi ;;
+	*)
+		if is_starved; then shown_for=1500; else shown_for=200; fi
+		if [ -n "$PSQL" ] && [ "$((NOW - RELEASED))" -lt "$shown_for" ]; then keep_session; else close_session; fi
+		;;
 	esac
 }
 
@@ -434,6 +437,7 @@ release() {
 # Drop the markers of a released lease, so that a daemon with an outdated journal finds none.
 keep_cleaning() {
 	[ "$CLEANED" = 0 ] || [ "$((NOW - CLEANED))" -ge 500 ] || return 0
+	! is_starved || [ "$((NOW - (CLEANED > RELEASED ? CLEANED : RELEASED)))" -ge 12000 ] || return 0
 	CLEANED=$NOW
 	for witness in $LEFTOVER_ON; do in_background drop_leftover "$witness"; done
 }

@@ -4,7 +4,8 @@
 # The watcher shows its lease and its clock in the session's application_name. The daemon reads them
 # and answers in the application_name of its own session (effects/lease_session.py). That needs no
 # SSH, no free disk space and no WAL. The name starts with failoverd_waiting while a renewal or
-# every witness is missing, and with failoverd_watcher otherwise.
+# every witness is missing, with failoverd_wavering while renewals are late on a starved host, and
+# with failoverd_watcher otherwise.
 
 # Each row of this statement is an event for the watcher. A sample is the WAL position up to which
 # commits may have been acknowledged. If they wait for receivers, that is as far as those have
@@ -55,7 +56,17 @@ read_backend() {
 }
 
 send_heartbeat() {
-	if [ "$PHASE" != armed ]; then shown='watcher released'; elif is_missed || is_alone; then shown="waiting $ID"; else shown="watcher $ID"; fi
+	if [ "$PHASE" = expired ] && is_suspended; then
+		shown="wavering $ID"
+	elif [ "$PHASE" != armed ]; then
+		shown='watcher released'
+	elif is_starved && [ "$((NOW - RENEWED))" -ge "$((MISSED_AFTER * 3 / 5))" ]; then
+		shown="wavering $ID"
+	elif is_missed || is_alone; then
+		shown="waiting $ID"
+	else
+		shown="watcher $ID"
+	fi
 	[ -z "$PSQL" ] || printf "execute heartbeat('%s', '%s');\n" "$NOW" "$shown" >&8
 	SENT=$NOW
 }

@@ -8,8 +8,8 @@ is_starting() { [ "$PASSED" != 0 ] && [ "$((NOW - PASSED))" -lt 3000 ]; }
 # Make sure that a tick arrives in time. The trap also delivers it if `sleep` cannot be started.
 set_timer() {
 	period=500
-	[ -z "$SERVER" ] && ! is_starting || period=100
-	[ "$WANTS_START $GONE" = 'no 0' ] && [ -z "$PSQL" ] || period=50
+	{ [ -z "$SERVER" ] && ! is_starting; } || [ "$BEAT_DUE" -gt "$NOW" ] || period=100
+	[ "$WANTS_START $GONE" = 'no 0' ] && { [ -z "$PSQL" ] || is_starved; } || period=50
 	case $PHASE in
 	armed)
 		period=$((BEAT_DUE > NOW ? 230 : 100))
@@ -39,20 +39,21 @@ set_timer() {
 }
 
 # On a starved host, each new process of the timer waits seconds for the CPU. bash can wait without
-# starting one, so where it is installed, it sends a beat every second while the lease is armed. The
-# timer remains as a fallback.
+# starting one, so where it is installed, it sends a beat every second while the lease is armed or
+# a server is watched for a crash. The timer remains as a fallback.
 # shellcheck disable=SC2016 # bash expands it
 TICKER_SCRIPT='exec 3<> <(:); while read -r -t 1 -u 3; [ $? -gt 128 ] && kill -0 $PPID; do echo beat; done'
 
 keep_ticker() {
+	if [ "$PHASE" = armed ] || [ -n "$SERVER" ]; then wants_beats=yes; else wants_beats=no; fi
 	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
-	[ "$PHASE" != armed ] || [ ! "/proc/$TICKER/fd/1" -ef "$RUN/events" ] || return 0
-	[ "$PHASE" != armed ] || ! is_recent "$TICKER_STARTED" || return 0
+	[ "$wants_beats" = no ] || [ ! "/proc/$TICKER/fd/1" -ef "$RUN/events" ] || return 0
+	[ "$wants_beats" = no ] || ! is_recent "$TICKER_STARTED" || return 0
 	if [ -n "$TICKER" ]; then
 		! read_stat "/proc/$TICKER" || [ "$PARENT" != "$$" ] || end_job "$TICKER"
 		TICKER='' TICKER_STARTED=0 BEAT_DUE=0
 	fi
-	[ "$IN_UNIT $PHASE" = 'yes armed' ] && command -v bash >/dev/null || return 0
+	[ "$IN_UNIT $wants_beats" = 'yes yes' ] && command -v bash >/dev/null || return 0
 	bash -c "$TICKER_SCRIPT" failoverd-ticker </dev/null >&6 2>/dev/null 4>&- 7<&- 8>&- &
 	TICKER=$! TICKER_STARTED=$NOW
 }
