@@ -238,7 +238,8 @@ class DeadManRenewal:
 
     def _is_sql_merely_slow(self, node: Node) -> bool:
         """Return whether a slow server still shows its watcher. SSH would be slower still."""
-        is_slow = node.host.budget.is_overdue or node.address.budget.pace.is_slow(clock.monotonic())
+        is_busy = node.host.budget.is_overdue or node.host.budget.is_probed
+        is_slow = is_busy or node.address.budget.pace.is_slow(clock.monotonic())
         is_open = self._session is not None and self._session[1].is_delivered
         return is_slow and is_open and clock.boottime() - self._watcher_seen_at < SLOW_SQL_S
 

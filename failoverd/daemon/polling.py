@@ -170,6 +170,7 @@ class Polling:
                 node.addresses,
                 is_left_out=node.is_left_out,
                 passfile_arguments=functools.partial(passfile_arguments, node),
+                standby_hears=self._standby_hears,
             )
             schedule = PollSchedule(self._shared.pace, node.address.budget.pace, node.host.budget)
             self._watches[name] = _NodePolling(probe, schedule)
@@ -305,6 +306,11 @@ class Polling:
         self._flush_timer = None
         self._unflushed.clear()
         self._on_poll(dict(self._reports))
+
+    async def _standby_hears(self, since: Instant) -> bool:
+        primary = self._watched.machine.memory.primary
+        others = (watch.probe for name, watch in self._watches.items() if name != primary)
+        return any(await asyncio.gather(*(probe.has_received_since(since) for probe in others)))
 
     def _probe_standbys_now(self) -> None:
         """Probe the standbys and their hosts now, because the primary is slow to answer."""

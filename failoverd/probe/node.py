@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import (
@@ -51,6 +51,13 @@ The response may have arrived without being read yet, and more probes would only
 
 LagSince = Callable[[Instant], float]
 """A function that returns the worst lag of our event loop since a given time, in seconds."""
+
+MESSAGE_AGE = """
+select extract(epoch from clock_timestamp() - last_msg_receipt_time)::float8 as age
+  from pg_stat_get_wal_receiver()
+"""
+GLANCE_S = 0.05
+"""How long a standby may take to answer that query. The second look at a hang waits for it."""
 
 LOGIN_ROUND_TRIPS = 6
 """The round trips of a login with TLS and a password."""
@@ -99,7 +106,7 @@ PRIMARY_OVERDUE_S, STANDBY_OVERDUE_S = 12.0, 26.0
 
 
 class _SlowResponseTimer:
-    """Runs a callback once if a probe is still unanswered after `delay_s` seconds.
+    """Runs a callback once if a probe is still unanswered after HESITATION_S seconds.
 
     If our own event loop lagged during that time, the wait starts over.
 
@@ -108,20 +115,16 @@ class _SlowResponseTimer:
     """
 
     def __init__(
-        self,
-        monotonic: Monotonic,
-        lag_since: LagSince,
-        delay_s: float,
-        callback: Callable[[], None],
+        self, monotonic: Monotonic, lag_since: LagSince, callback: Callable[[], None]
     ) -> None:
         self._monotonic = monotonic
         self._lag_since = lag_since
-        self._delay_s, self._callback = delay_s, callback
+        self._callback = callback
         self._wait()
 
     def _wait(self) -> None:
         call_later = asyncio.get_running_loop().call_later
-        self._timer = call_later(self._delay_s, self._expired, self._monotonic())
+        self._timer = call_later(HESITATION_S, self._expired, self._monotonic())
 
     def _expired(self, since: Instant) -> None:
         if self._lag_since(since) > OUR_LAG_S:
@@ -131,6 +134,10 @@ class _SlowResponseTimer:
 
     def cancel(self) -> None:
         self._timer.cancel()
+
+
+async def _nobody_hears(_: Instant) -> bool:
+    return False
 
 
 class NodeProbe:
@@ -148,7 +155,10 @@ class NodeProbe:
         *,
         is_left_out: bool = False,
         passfile_arguments: Callable[[], Mapping[str, str]] = dict,
+        standby_hears: Callable[[Instant], Awaitable[bool]] = _nobody_hears,
     ) -> None:
+        """Set up the probe. `standby_hears` tells whether one has got a message since a time."""
+        self._standby_hears = standby_hears
         self.name = name
         self._passfile_arguments = passfile_arguments
         self._is_left_out = is_left_out
@@ -256,7 +266,7 @@ class NodeProbe:
             our_fault=_event_loop_lagged(attention, lag_since(began))
             or result.fresh.outcome is Outcome.OUR_FAULT,
             installation=installation,
-            is_slow=bool(self._budget.pace.lasting_delay_s(self._monotonic())),
+            is_slow=self._budget.pace.is_still_slow(self._monotonic()),
             is_overloaded=self._is_overloaded(),
             late_answer_at=None
             if self._late_answer_at == earlier_answer_at
@@ -265,6 +275,8 @@ class NodeProbe:
 
     def _is_overloaded(self) -> bool:
         now, pace, host = self._monotonic(), self._budget.pace, self._host.budget
+        if pace.has_recovered(now):
+            return False
         probe_s = host.last_probe_s if pace.is_slow(now) else host.probe_s
         return pace.is_overloaded(now) or probe_s > OVERLOADED_PROBE_S
 
@@ -379,14 +391,13 @@ class NodeProbe:
     ) -> tuple[SqlRound, HostReport | None]:
         """Run a routine poll, which uses only SQL.
 
-        If the node is the primary and is late or does not respond, its host is probed too. One
-        that is known to be slow is spared that while its host acknowledges our requests.
+        If the node is the primary and is late or does not respond, its host is probed too. That
+        would cost an overloaded host seconds, so any sign that it merely is one comes first.
         """
         if not attention.is_primary:
             return await self._probe_sql(attention), None
-        host_probes: list[asyncio.Task[HostReport]] = []
+        second_looks: list[asyncio.Task[HostReport | None]] = []
         began, pace = self._monotonic(), self._budget.pace
-        is_slow = pace.is_slow(began)
         result: SqlRound | None = None
 
         def confirm_doubt() -> bool:
@@ -395,43 +406,64 @@ class NodeProbe:
                 raise_doubt()
             return is_doubtful
 
-        def probe_host() -> None:
-            # Each further probe may be too much for a host that is up, so its answer comes first.
-            is_gentle = self._may_be_overloaded
-            if not is_gentle:
+        async def probe_host() -> HostReport:
+            is_needed = confirm_doubt if self._is_host_up else None
+            if is_needed is None:
                 raise_doubt()
-            look = self._host_report(
-                attention,
-                local_socket=True,
-                late_s=self._monotonic() - began,
-                is_socket_needed=confirm_doubt if is_gentle else None,
+            late_s = self._monotonic() - began
+            return await self._host_report(
+                attention, local_socket=True, late_s=late_s, is_socket_needed=is_needed
             )
-            host_probes.append(group.create_task(look))
+
+        async def look_again() -> HostReport | None:
+            if self._is_host_up and await self._shows_life(began):
+                if not (pace.is_strained or pace.is_still_slow(began) or self._sql.has_answered):
+                    await asyncio.sleep(began + attention.timeout_s / 2 - self._monotonic())
+                    if not self._sql.has_answered:
+                        self._sql.connect_now(attention.timeout_s / 2)
+                return None
+            return await probe_host()
 
         def hesitate() -> None:
-            if is_slow and self._may_be_overloaded:
-                self._sql.connect_now(attention.timeout_s / 2)
-            else:
-                probe_host()
+            second_looks.append(group.create_task(look_again()))
 
-        delay_s = pace.timeout_s(attention.timeout_s) / 2 if is_slow else HESITATION_S
         async with asyncio.TaskGroup() as group:
-            timer = _SlowResponseTimer(self._monotonic, lag_since, delay_s, hesitate)
+            timer = _SlowResponseTimer(self._monotonic, lag_since, hesitate)
             try:
                 result = await self._probe_sql(attention)
             finally:
                 timer.cancel()
-            is_explained = _event_loop_lagged(attention, lag_since(began)) or (
-                is_slow and (result.fresh.ok or result.fresh.code == UNANSWERED)
-            )
-            if not (host_probes or _responded(result) or is_explained):
-                probe_host()
-        return result, host_probes[0].result() if host_probes else None
+        host = second_looks[0].result() if second_looks else None
+        is_accepted = result.fresh.ok or result.fresh.code == UNANSWERED
+        is_explained = _event_loop_lagged(attention, lag_since(began)) or (
+            is_accepted and result.held.outcome is not Outcome.LOST and self._is_known_slow(began)
+        )
+        if host is None and not (_responded(result) or is_explained):
+            host = await probe_host()
+        return result, host
+
+    async def _shows_life(self, since: Instant) -> bool:
+        """Return whether a late primary is known to be slow, or is seen to work."""
+        is_inspected = self._routine_probe is not None and not self._routine_probe.done()
+        if self._sql.has_answered or is_inspected or self._is_known_slow(since):
+            return True
+        return await self._standby_hears(since)
+
+    def _is_known_slow(self, now: Instant) -> bool:
+        return self._budget.pace.is_slow(now) and not self._budget.pace.has_recovered(now)
 
     @property
-    def _may_be_overloaded(self) -> bool:
-        """Whether the server has neither closed the persistent session, nor is cut off."""
-        return self.held is not None and self.held.is_delivered
+    def _is_host_up(self) -> bool:
+        """Whether the persistent session is open, and the host has acknowledged its statement."""
+        return self.held is not None and self.held.is_acknowledged
+
+    async def has_received_since(self, since: Instant) -> bool:
+        """Return whether this standby shows at once that it has got a message since that time."""
+        if self.held is None:
+            return False
+        answer = await self.held.again(MESSAGE_AGE, timeout_s=GLANCE_S + self.round_trip_s)
+        age_s = answer.row.get("age")
+        return age_s is not None and answer.look.began_at - age_s > since
 
     async def _probe_fully(
         self, attention: Attention, lag_since: LagSince
@@ -462,7 +494,7 @@ class NodeProbe:
     ) -> HostReport | None:
         """Probe the primary's host, or that of a standby which is silent. Inspect any other."""
         if attention.is_primary:
-            is_needed = (lambda: True) if self._may_be_overloaded else None
+            is_needed = (lambda: True) if self._is_host_up else None
             return await self._host_report(attention, local_socket=True, is_socket_needed=is_needed)
         if not attention.host:
             return None
@@ -525,7 +557,9 @@ class NodeProbe:
         That happens while a busy or distant primary answers most polls late (rule 30).
         """
         limit_s = PRIMARY_OVERDUE_S if attention.is_primary else STANDBY_OVERDUE_S
-        limit_s = max(limit_s, self._host.budget.rest_s)
+        limit_s = max(
+            self._budget.pace.interval_s(limit_s, self._monotonic()), self._host.budget.rest_s
+        )
         is_overdue = self._is_inspection_due and self._monotonic() - self._inspected_at >= limit_s
         if is_overdue and self._overdue_probe is None and self._routine_probe is None:
             inspection = self._inspect_host(replace(attention, in_doubt=False))

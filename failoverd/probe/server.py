@@ -18,6 +18,7 @@ from typing import Any
 from failoverd.core.facts.cluster import (
     NOT_TRIED,
     UNANSWERED,
+    LockWait,
     Look,
     Outcome,
     Receiver,
@@ -247,6 +248,9 @@ class SqlProbe:
         self._status: Mapping[str, Any] = {}
         """The row of the latest successful status query."""
         self._catalogs = CatalogProbe()
+        self.has_answered = False
+        """Whether the status query has been answered in the current round."""
+        self._lock_wait: LockWait | None = None
         self._failed_rounds = 0
         """In how many rounds in a row the persistent session has not returned the status."""
         self._write_check: WriteCheck | None = None
@@ -286,9 +290,12 @@ class SqlProbe:
         try:
             if fresh_due or not (self._last_fresh.ok or self._is_login_too_slow()):
                 self.connect_now(timeout_s, logs_in=not is_routine or self._needs_login())
+            self.has_answered = False
             held, server = await self._query_held(timeout_s, reads_catalogs=fresh_due)
             self._failed_rounds = 0 if held.ok else self._failed_rounds + 1
-            if server is None or (server.is_unused and not self._was_unused):
+            if (server is None and not self._is_merely_late(held, 2)) or (
+                server is not None and server.is_unused and not self._was_unused
+            ):
                 self.connect_now(timeout_s, logs_in=not held.ok)
             connected = None if self._connecting is None else await self._connecting
         except BaseException:
@@ -301,8 +308,8 @@ class SqlProbe:
             held, server = await self._use_connection(
                 connected, held, server, earlier_status, timeout_s, is_routine=is_routine
             )
-        if server is not None and self.held and self._last_fresh.code == UNANSWERED:
-            server = replace(server, lock_wait=await find_lock_wait(self.held, timeout_s))
+        if server is not None and (connected or self._lock_wait):
+            server = await self._with_lock_wait(server, timeout_s)
         write = NOT_TRIED
         if write_check and self._write_check and server is not None and not server.in_recovery:
             write = await self._write_check.run(timeout_s, is_routine=is_routine)
@@ -351,11 +358,20 @@ class SqlProbe:
 
         The old one stays on the server if it is stuck, and the new one may get stuck as well.
         """
-        budget, is_open = self._address.budget, self.held is not None
-        is_late = held.outcome is Outcome.TIMED_OUT and budget.pace.lasting_delay_s(held.ended_at)
-        if is_open and is_late and self._failed_rounds < LATE_ROUNDS:
-            return False
-        return len(budget.abandoned_statements) + is_open <= MOST_UNANSWERED
+        stuck = len(self._address.budget.abandoned_statements) + (self.held is not None)
+        return stuck <= MOST_UNANSWERED and not self._is_merely_late(held, LATE_ROUNDS)
+
+    def _is_merely_late(self, held: Look, rounds: int) -> bool:
+        """Return whether a slow server has left the session unanswered for fewer rounds."""
+        is_late = held.outcome is Outcome.TIMED_OUT and self.held is not None
+        is_slow = self._address.budget.pace.is_still_slow(held.ended_at)
+        return is_late and is_slow and self._failed_rounds < rounds
+
+    async def _with_lock_wait(self, server: ServerFacts, timeout_s: float) -> ServerFacts:
+        held, self._lock_wait = self.held, None
+        if held is not None and self._last_fresh.code == UNANSWERED:
+            self._lock_wait = await find_lock_wait(held, timeout_s)
+        return replace(server, lock_wait=self._lock_wait) if self._lock_wait else server
 
     def _works(self, write: Look) -> bool:
         return self._last_fresh.ok and (write.ok or write is NOT_TRIED)
@@ -520,7 +536,8 @@ class SqlProbe:
             answer = await session.again(STATUS, timeout_s=timeout_s / 2)
         if not answer.ok:
             return answer.look, None
-        if reads_catalogs or not self._address.budget.pace.lasting_delay_s(sent_at):
+        self.has_answered = True
+        if reads_catalogs or not self._address.budget.pace.is_slow(sent_at):
             update = self._catalogs.update
             if not await update(session, answer.row, sent_at, timeout_s, is_due=reads_catalogs):
                 self._last_login.forget()  # Logins may need that catalog too.

@@ -163,6 +163,11 @@ class HostBudget:
     def is_overdue(self) -> bool:
         return bool(self.overdue)
 
+    @property
+    def is_probed(self) -> bool:
+        """Whether a call that examines a suspicion is in flight."""
+        return self.turns[Lane.STATUS].locked()
+
     def note_late_answer(self, lane: Lane, duration_s: float, now: Instant) -> None:
         self._late_until[lane] = now + LEAST_REST_PER_CALL * duration_s
 

@@ -9,42 +9,61 @@ from failoverd.core.facts.values import Instant
 SLOW_S = 0.2
 """An answer is slow if it takes this much longer than the network needs."""
 
+STRAINED_S, STRAINED_ANSWERS, RECENT_ANSWERS = 0.04, 3, 6
+"""A host at its CPU quota shows earlier: this many of the recent answers have this delay."""
+
 OVERLOADED_S = 0.4
 """The lasting delay from which a host may not keep a lease, whose renewal takes four answers."""
 
 REMEMBERED_S = 60.0
 LASTING_ANSWERS = 3
-"""How many slow answers lengthen the intervals. A single stall says nothing about capacity."""
+"""How many slow answers make a delay lasting. A single stall says nothing about capacity."""
 
 TIMEOUT_PER_DELAY, LONGEST_TIMEOUT_S = 4, 5.0
 DECAY_PER_ANSWER, DECAY_PER_TIMEOUT = 0.85, 0.5
 """How fast a longer timeout returns to the configured one. A hang must not profit from it."""
 
-INTERVAL_PER_DELAY, LONGEST_INTERVAL_S = 100, 120.0
+FIRST_SLOWDOWN, LONGEST_FIRST_INTERVAL_S = 3, 25.0
+"""How the first sign of slowness lengthens an interval. Safeguards are still seen within 30 s."""
+INTERVAL_PER_DELAY, LONGEST_INTERVAL_S = 200, 120.0
+
+RECOVERY_ANSWERS = 15
+"""How many prompt answers in a row end the slowness."""
 
 
 class Pace:
     """The delays of the recent answers of one server or host."""
 
     def __init__(self) -> None:
-        self._delay_s = 0.0
+        self._delay_s, self._prompt_answers = 0.0, 0
+        self._were_strained: deque[bool] = deque(maxlen=RECENT_ANSWERS)
         self._slow_answers: deque[tuple[Instant, float]] = deque(maxlen=64)
 
     def note_answer(self, delay_s: float, at: Instant) -> None:
         capped_s = min(delay_s, LONGEST_TIMEOUT_S / TIMEOUT_PER_DELAY)
         self._delay_s = max(capped_s, self._delay_s * DECAY_PER_ANSWER)
+        self._were_strained.append(delay_s >= STRAINED_S)
+        self._prompt_answers = 0 if delay_s >= STRAINED_S else self._prompt_answers + 1
         if delay_s >= SLOW_S:
             self._slow_answers.append((at, delay_s))
 
     def note_timeout(self) -> None:
         self._delay_s *= DECAY_PER_TIMEOUT
+        self._were_strained.append(False)
 
     def timeout_s(self, configured_s: float) -> float:
         """Return how long to wait for an answer, provided that the host has got the request."""
-        return max(configured_s, TIMEOUT_PER_DELAY * self._delay_s)
+        least_s = 2 * configured_s if self.is_strained else configured_s
+        return max(configured_s, min(least_s, LONGEST_TIMEOUT_S), TIMEOUT_PER_DELAY * self._delay_s)
+
+    @property
+    def is_strained(self) -> bool:
+        return sum(self._were_strained) >= STRAINED_ANSWERS
 
     def is_slow(self, now: Instant) -> bool:
-        """Return whether any recent answer was slow."""
+        """Return whether any recent answer was slow, or the server is strained."""
+        if self.is_strained:
+            return True
         return bool(self._slow_answers) and now - self._slow_answers[-1][0] < REMEMBERED_S
 
     def lasting_delay_s(self, now: Instant) -> float:
@@ -56,12 +75,19 @@ class Pace:
 
     def is_still_slow(self, now: Instant) -> bool:
         """Return whether several answers were slow, and the latest ones show no recovery."""
-        return self._delay_s >= SLOW_S / 4 and bool(self.lasting_delay_s(now))
+        return bool(self.lasting_delay_s(now)) and not self.has_recovered(now)
+
+    def has_recovered(self, now: Instant) -> bool:
+        """Return whether the server was slow until recently, and answers promptly again."""
+        return self.is_slow(now) and self._prompt_answers >= RECOVERY_ANSWERS
 
     def is_overloaded(self, now: Instant) -> bool:
         return self.is_still_slow(now) and self.lasting_delay_s(now) >= OVERLOADED_S
 
     def interval_s(self, configured_s: float, now: Instant) -> float:
         """Return the interval of a probe that starts processes, such as a login."""
-        stretched_s = min(LONGEST_INTERVAL_S, INTERVAL_PER_DELAY * self.lasting_delay_s(now))
-        return max(configured_s, stretched_s)
+        if not self.is_slow(now) or self.has_recovered(now):
+            return configured_s
+        at_first_s = min(FIRST_SLOWDOWN * configured_s, LONGEST_FIRST_INTERVAL_S)
+        stretched_s = min(INTERVAL_PER_DELAY * self.lasting_delay_s(now), LONGEST_INTERVAL_S)
+        return max(configured_s, at_first_s, stretched_s)

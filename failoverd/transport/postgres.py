@@ -317,6 +317,11 @@ class SqlSession:
         """Whether the server's host acknowledges what is sent, so that it is not lost."""
         return self._wire.is_delivered
 
+    @property
+    def is_acknowledged(self) -> bool:
+        """Whether the server's host has already acknowledged all that was sent."""
+        return self._wire.is_acknowledged
+
     def certificate_ends_at(self) -> WallTime | None:
         """Return the expiry time of the server's certificate, or None without TLS."""
         return certificate_end(self._transport_info("ssl_object"))

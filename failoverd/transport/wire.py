@@ -46,6 +46,13 @@ class Wire:
             return False
         return bool(state == _TCP_ESTABLISHED and not retransmissions)
 
+    @property
+    def is_acknowledged(self) -> bool:
+        """Whether nothing is on its way either. That shows a lost host sooner."""
+        if not self.is_delivered or (tcp := self._socket).family == socket.AF_UNIX:
+            return self.is_delivered
+        return not any(tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 28)[24:])  # tcpi_unacked
+
     def watch_closely(self) -> None:
         """Make the connection fail within LOST_AFTER_S if the other host is lost."""
         if (tcp := self._socket) is not None:

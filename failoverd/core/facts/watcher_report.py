@@ -37,7 +37,7 @@ class WatcherReport:
     is_stalled: bool
     is_renewed: bool
     is_starved: bool = False
-    """Whether the watcher runs late, and renewals are slow to reach it."""
+    """Whether the watcher runs late, and renewals are slow to reach it. SSH would not help."""
 
 
 def parse_report(name: str, age_s: float | None) -> WatcherReport | None:
@@ -48,5 +48,5 @@ def parse_report(name: str, age_s: float | None) -> WatcherReport | None:
     age_s = max(0.0, age_s or 0.0)
     uptime_cs = int(match[3]) + int(min(age_s, MOST_AGE_S) * 100)
     return WatcherReport(
-        match[2], uptime_cs, age_s > STALLED_AFTER_S, match[1] == "watcher", match[1] == "wavering"
+        match[2], uptime_cs, age_s > STALLED_AFTER_S, match[1] != "waiting", match[1] == "wavering"
     )

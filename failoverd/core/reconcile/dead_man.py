@@ -38,6 +38,8 @@ DROP_WITNESS_AFTER_S = 1.5
 
 LOST_RETRY_S = 0.5
 BACKOFF = Backoff(first_s=1.0, longest_s=10.0)
+SLOW_RETRY_S = 60.0
+"""How long a slow host rests after a failed attempt to arm, which costs it several seconds."""
 
 ASK_REFUSED_AGAIN_S = 300.0
 """How long a standby that did not answer the primary's host is left out of the witnesses."""
@@ -99,6 +101,8 @@ def record_dead_man(
             return replace(machine, dead_man=None)
         case results.EffectFailed() as failed, Phase.ASKED | Phase.DISARMING:
             at = BACKOFF.retry_at(now, arming.failed)
+            if arming.phase is Phase.ASKED and machine.view.report(arming.node).is_slow:
+                at = in_seconds(now, SLOW_RETRY_S)
             retry = replace(arming, failed=arming.failed + 1, why=failed.evidence.sentence)
             return request_anew(machine, retry, at)
         case _:
