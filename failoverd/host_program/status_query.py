@@ -148,20 +148,27 @@ select chain.pid, a.state <> 'active' as is_idle,
        split_part(split_part(left(coalesce(b.query, ''), 60), chr(39), 1), '$', 1)
          as blocker_statement
   from (select pid, (pg_blocking_pids(pid))[1] as blocker_pid
-          from (select (select (pg_blocking_pids(l.pid))[1] from pg_lock_status() l
-                         where not l.granted
-                           and not exists (select from pg_stat_get_activity(l.pid)
-                                            where state is distinct from 'starting')
-                         limit 1) as pid offset 0) first offset 0) chain
+          from (select coalesce(
+                  (select (pg_blocking_pids(l.pid))[1] from pg_lock_status() l
+                    where not l.granted and l.pid is not null
+                      and not exists (select from pg_stat_get_activity(l.pid)
+                                       where state is distinct from 'starting') limit 1),
+                  (select coalesce(l.pid, 0)
+                     from pg_lock_status() l, pg_stat_get_activity(pg_backend_pid()) own
+                    where l.locktype = 'relation' and l.mode = 'AccessExclusiveLock'
+                      and l.relation < 16384
+                      and (l.database in (0, own.datid) or own.datid = 1) limit 1))
+                  as pid offset 0) first offset 0) chain
   left join lateral (select * from pg_stat_get_activity(coalesce(chain.pid, 0)) limit 1) a on true
   left join lateral (select * from pg_stat_get_activity(coalesce(chain.blocker_pid, 0)) limit 1) b
     on true
 """
 """A query for the session that logins wait for, and for the one that blocks it in turn.
 
-A login has no row in pg_stat_activity, or since PostgreSQL 18 the state `starting`. A statement is
+A login has no row in pg_stat_activity, or since PostgreSQL 18 the state `starting`. If ours has
+given up, whoever locks a catalog is named instead, from template1 in any database. A statement is
 cut at its first literal, which may be a password. There is always one row, so that a first run
-fills every cache that a later one needs.
+fills the caches for a later one.
 """
 
 WHOLE_STATUS = f"select * from ({STATUS}) status, ({CATALOGS}) catalogs"  # noqa: S608 - constants

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import (
+    LOCK_NOT_AVAILABLE,
     NOT_TRIED,
     UNANSWERED,
     Cause,
@@ -601,12 +602,13 @@ class NodeProbe:
         If this probe starts `late_s` seconds into the poll, the socket's timeout is shortened so
         that it ends together with the poll's other probes.
         """
+        silence = "lock" if self._sql.last_fresh.code == LOCK_NOT_AVAILABLE else "yes"
         return await look_at_host(
             self._host,
             {
                 **self._arguments,
                 **({"free_space": "yes"} if attention.explains_failed_start else {}),
-                **({"explain_silence": "yes"} if local_socket else {}),
+                **({"explain_silence": silence} if local_socket else {}),
             },
             self._monotonic,
             _host_limit_s(attention.timeout_s),

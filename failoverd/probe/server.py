@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from failoverd.core.facts.cluster import (
+    LOCK_NOT_AVAILABLE,
     NOT_TRIED,
     UNANSWERED,
     LockWait,
@@ -38,7 +39,7 @@ from failoverd.probe.commit_wait import sees_commit_wait
 from failoverd.probe.last_login import LastLogin
 from failoverd.probe.write_check import WriteCheck
 from failoverd.transport.budget import MOST_UNANSWERED, Purpose
-from failoverd.transport.error_outcomes import CANNOT_CONNECT_NOW, LOCK_NOT_AVAILABLE
+from failoverd.transport.error_outcomes import CANNOT_CONNECT_NOW
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
 
 COLLATIONS = """
@@ -267,6 +268,11 @@ class SqlProbe:
         """The persistent session, if it is still open."""
         return self._held if self._held is not None and self._held.usable else None
 
+    @property
+    def last_fresh(self) -> Look:
+        """The result of the last test of a new connection."""
+        return self._last_fresh
+
     async def round(
         self,
         timeout_s: float,
@@ -369,7 +375,7 @@ class SqlProbe:
 
     async def _with_lock_wait(self, server: ServerFacts, timeout_s: float) -> ServerFacts:
         held, self._lock_wait = self.held, None
-        if held is not None and self._last_fresh.code == UNANSWERED:
+        if held is not None and self._last_fresh.code in (UNANSWERED, LOCK_NOT_AVAILABLE):
             self._lock_wait = await find_lock_wait(held, timeout_s)
         return replace(server, lock_wait=self._lock_wait) if self._lock_wait else server
 

@@ -6,9 +6,8 @@ therefore writes only if the server is busy, or if an application may be unable 
 
 from __future__ import annotations
 
-from failoverd.core.facts.cluster import NOT_TRIED, Look, Outcome
+from failoverd.core.facts.cluster import LOCK_NOT_AVAILABLE, NOT_TRIED, Look, Outcome
 from failoverd.transport.budget import ServerBudget
-from failoverd.transport.error_outcomes import LOCK_NOT_AVAILABLE
 from failoverd.transport.postgres import SqlSession
 
 WRITE_CHECK = """

@@ -14,7 +14,13 @@ from pathlib import Path
 from typing import Any
 
 from failoverd.config.certificates import CertificateFile, certificate_ends
-from failoverd.core.facts.cluster import HOST_PROGRAM, NO_DATA_DIR, Look, Outcome
+from failoverd.core.facts.cluster import (
+    HOST_PROGRAM,
+    LOCK_NOT_AVAILABLE,
+    NO_DATA_DIR,
+    Look,
+    Outcome,
+)
 from failoverd.core.facts.values import WallTime
 from failoverd.core.readiness.server_checks import SETTINGS
 from failoverd.core.readiness.steps import GATE
@@ -31,7 +37,6 @@ from failoverd.journal.database_file import DAMAGED
 from failoverd.survey.neighbors import parse_neighbors
 from failoverd.survey.own_service import runs_in_disabled_unit
 from failoverd.transport.budget import Purpose
-from failoverd.transport.error_outcomes import LOCK_NOT_AVAILABLE
 from failoverd.transport.host import Host, HostAnswer
 from failoverd.transport.inventory import parse_inventory
 from failoverd.transport.postgres import HAS_STATISTICS, Monotonic, SqlAddress, SqlSession, connect

@@ -28,7 +28,7 @@ from failoverd.core.facts.cluster import CANNOT_FORK, HOST_KEY, NO_HOST_KEY, Out
 from failoverd.text import shortened
 from failoverd.transport.addresses import NoAddressError
 
-CANNOT_CONNECT_NOW, LOCK_NOT_AVAILABLE = "57P03", "55P03"
+CANNOT_CONNECT_NOW = "57P03"
 
 
 class Failure(NamedTuple):

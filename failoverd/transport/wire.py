@@ -39,8 +39,6 @@ class Wire:
         if (tcp := self._socket) is None:
             return False
         try:
-            if tcp.family == socket.AF_UNIX:
-                return bool(tcp.fileno() >= 0)
             state, _, retransmissions = tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 3)
         except OSError:
             return False
@@ -49,9 +47,10 @@ class Wire:
     @property
     def is_acknowledged(self) -> bool:
         """Whether nothing is on its way either. That shows a lost host sooner."""
-        if not self.is_delivered or (tcp := self._socket).family == socket.AF_UNIX:
-            return self.is_delivered
-        return not any(tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 28)[24:])  # tcpi_unacked
+        if not self.is_delivered:
+            return False
+        tcp_info = self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 28)
+        return not any(tcp_info[24:])  # tcpi_unacked
 
     def watch_closely(self) -> None:
         """Make the connection fail within LOST_AFTER_S if the other host is lost."""
@@ -107,11 +106,6 @@ class WiringLoop:
         return getattr(self._loop, name)
 
     async def create_connection(self, *arguments: Any, **options: Any) -> Any:
-        return self._attached(await self._loop.create_connection(*arguments, **options))
-
-    async def create_unix_connection(self, *arguments: Any, **options: Any) -> Any:
-        return self._attached(await self._loop.create_unix_connection(*arguments, **options))
-
-    def _attached(self, connection: tuple[Any, Any]) -> tuple[Any, Any]:
-        self._wire.attach(connection[0])
-        return connection
+        transport, protocol = await self._loop.create_connection(*arguments, **options)
+        self._wire.attach(transport)
+        return transport, protocol

@@ -155,6 +155,9 @@ NO_DATA_DIR = "no_data_dir"
 UNANSWERED = "unanswered"
 """Failure code of a timeout: the host accepted the connection, but the server was silent."""
 
+LOCK_NOT_AVAILABLE = "55P03"
+"""Failure code: a statement, or the last part of a login, has met our `lock_timeout`."""
+
 CANNOT_FORK = "53F00"
 """Failure code: the postmaster could not start a process for the connection.
 
@@ -635,9 +638,9 @@ class NodeReport:
 
     @property
     def logins_wait(self) -> bool:
-        """Return whether a new connection has timed out while logins were waiting for a lock."""
+        """Return whether a new connection has failed because logins wait for a lock."""
         if self.fresh.code != UNANSWERED:
-            return False
+            return self.fresh.code == LOCK_NOT_AVAILABLE
         facts = self.current_host_facts
         return self.lock_wait is not None or (facts is not None and facts.logins_wait)
 

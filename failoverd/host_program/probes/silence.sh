@@ -1,4 +1,5 @@
-# Report why a running server may not answer, and whether it still commits.
+# Report why a running server may not answer, and whether it still commits. FD_explain_silence is
+# `lock` if the daemon's own login has given up on one.
 
 say_why_silent() {
 	find_postmaster || return 0
@@ -8,8 +9,8 @@ say_why_silent() {
 	# A login's title ends with its database, its client and its state. Source: ps_status.c.
 	# shellcheck disable=SC2086 # one file per word
 	logins=$(grep -h -s -a -o -E '[^ ]+ [^ ]+[])] (startup|authentication) waiting' /dev/null $titles)
-	[ -n "$logins" ] || return 0
-	say logins_wait yes
+	[ -n "$logins" ] || [ "$FD_explain_silence" = lock ] || return 0
+	[ -z "$logins" ] || say logins_wait yes
 	# Most catalogs belong to one database, so a login to another can name the lock. If that one waits
 	# too, its title keeps the next from being tried.
 	case $logins in *authentication* | *'template1 [local]'*) return 0 ;; esac

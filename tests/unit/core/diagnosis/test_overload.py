@@ -8,12 +8,12 @@ import time
 from dataclasses import replace
 
 import pytest
+from failoverd.probe.new_session import with_timeout_cause
 
 from failoverd.core.diagnosis.diagnosis import OVERRIDABLE
 from failoverd.core.diagnosis.overload import OVERLOADED_SILENCE_S, UNANSWERED
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.state.states import Suspect
-from failoverd.probe.new_session import with_timeout_cause
 from failoverd.transport.postgres import SqlAddress, connect
 from tests.support.builders import gone, hung, streaming, watching
 

@@ -1,0 +1,182 @@
+"""Polls of a stalled server wait for no lock, and leave little behind on it (rule 35)."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import subprocess
+
+import pytest
+
+from failoverd.clock import monotonic
+from failoverd.core.facts.cluster import LOCK_NOT_AVAILABLE, UNANSWERED, Outcome
+from failoverd.demo import postgres
+from failoverd.probe.node import Attention, NodeProbe
+from failoverd.probe.server import SqlProbe
+from failoverd.transport.budget import MOST_UNANSWERED, Purpose
+from failoverd.transport.postgres import connect
+from tests.cluster.harness.demo_pair import running_pair
+from tests.cluster.harness.nodes import node
+from tests.cluster.harness.stalls import locked, waiting_logins
+from tests.support.waiting import wait_until
+
+TIMEOUT_S = 0.3
+CATALOGS = "select relname from pg_class where relnamespace = 11 and relkind in ('r', 'v')"
+IN_DOUBT = Attention(
+    is_primary=True, in_doubt=True, host=True, fresh=True, write_check=True,
+    primary_address=None, timeout_s=1.5,
+)  # fmt: skip
+
+
+@pytest.fixture(scope="module")
+def pair():
+    with running_pair() as (_, running):
+        yield running
+
+
+@pytest.fixture
+async def polled(pair):
+    """Provide the primary, its node and an SQL probe whose session is open."""
+    server = pair.servers[0]
+    target = node(pair, server)
+    probe = SqlProbe(target.address, monotonic, lambda: None)
+    assert (await probe.round(5, write_check=True, fresh_due=True)).held.ok
+    yield server, target, probe
+    await probe.close()
+
+
+@contextlib.contextmanager
+def running_statement(server, statement):
+    """Send the statement in a session that stays open."""
+    address = ("-h", server.socket_dir, "-p", str(server.port), "-U", postgres.SUPERUSER)
+    command = [server.binaries.directory / "psql", "-XqAt", *address, "-c", statement, "-f", "-"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as psql:
+        yield psql
+
+
+@contextlib.contextmanager
+def suspended(pid):
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+async def until_released(budget):
+    async with asyncio.timeout(10):
+        while budget.is_stalled:
+            await budget.next_change()
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["primary", "standby"])
+async def test_status_is_read_while_every_catalog_is_locked(pair, index):
+    primary, target = pair.servers[0], node(pair, pair.servers[index])
+    probe = SqlProbe(target.address, monotonic, lambda: None)
+    await probe.round(5, write_check=True, fresh_due=True)
+    # That resets part of what the session has cached about roles.
+    postgres.sql(primary, f"create role newcomer{index} login")
+    assert (await probe.round(5, write_check=False, fresh_due=False)).held.ok
+    tables = postgres.sql(primary, f"{CATALOGS} and relname !~ '^pg_(group|.*user.*)'").split()
+    with locked(primary, ", ".join(tables)):
+        async with asyncio.timeout(10):
+            while (await connect(target.address, monotonic, TIMEOUT_S))[1] is not None:
+                pass  # A standby has yet to replay the locks.
+        for _ in range(2):
+            result = await probe.round(1, write_check=True, fresh_due=False)
+            assert result.held.ok, result.held
+            assert result.server.in_recovery == bool(index)
+            assert result.write.outcome in (Outcome.OK, Outcome.NOT_TRIED)
+    await probe.close()
+
+
+async def test_login_that_meets_the_lock_timeout_leaves_nothing_and_names_the_lock(polled):
+    server, _, probe = polled
+    with locked(server, "pg_db_role_setting"):
+        result = await probe.round(1, write_check=False, fresh_due=True)
+        assert (result.held.outcome, result.fresh.code) == (Outcome.OK, LOCK_NOT_AVAILABLE)
+        assert result.server.lock_wait.session.is_idle
+        assert waiting_logins(server) == 0
+
+
+async def test_polls_leave_two_logins_at_most_and_name_the_lock(polled, monkeypatch):
+    monkeypatch.setattr("failoverd.transport.budget.SECOND_LOGIN_AFTER_S", TIMEOUT_S)
+    server, target, probe = polled
+    with locked(server, "pg_authid"):
+        for _ in range(5):
+            result = await probe.round(TIMEOUT_S, write_check=False, fresh_due=True)
+            assert (result.held.outcome, result.fresh.code) == (Outcome.OK, UNANSWERED)
+        for purpose in (Purpose.CHECK, Purpose.ACTION):
+            assert (await connect(target.address, monotonic, 0.1, purpose=purpose))[1] is None
+        assert waiting_logins(server) == MOST_UNANSWERED
+        holder = result.server.lock_wait.session
+        assert holder.is_idle
+        assert holder.pid in postgres.processes(server)
+    await until_released(target.address.budget)
+    assert (await probe.round(5, write_check=False, fresh_due=True)).fresh.ok
+
+
+async def test_lock_wait_names_the_statement_and_its_blocker_without_literals(polled):
+    server, _, probe = polled
+    reading = "begin; select count(*) from pg_tables where tablename = 'secret'"
+    with running_statement(server, reading) as reader:
+        assert reader.stdout.readline()
+        with running_statement(server, "vacuum full pg_class"):
+            async with asyncio.timeout(10):
+                while (result := await probe.round(1, write_check=False, fresh_due=True)).fresh.ok:
+                    pass
+            reader.stdin.close()
+    wait = result.server.lock_wait
+    assert (wait.session.statement, wait.session.is_idle) == ("vacuum full pg_class", False)
+    assert wait.blocker.statement == "begin; select count(*) from pg_tables where tablename ="
+
+
+async def test_host_names_the_lock_if_no_session_is_open(pair):
+    server = pair.servers[0]
+    target = node(pair, server)
+    probe = NodeProbe(
+        target.name, target.address, target.host, target.arguments, monotonic, lambda: None
+    )
+    await target.host.call("status", target.arguments, timeout_s=10)
+    with locked(server, "pg_class"):
+        for _ in range(3):
+            report = await probe.round(IN_DOUBT, lambda: None, lambda _: 0.0)
+            if report.lock_wait is not None:
+                break
+        assert report.server is None
+        assert report.logins_wait
+        assert report.lock_wait.session.is_idle
+    await probe.close()
+    await target.host.close()
+
+
+async def test_late_answer_keeps_the_session_and_counts_as_a_sign_of_life(polled):
+    _, target, probe = polled
+    session, budget = probe.held, target.address.budget
+    pid = (await session.row("select pg_backend_pid() as pid", timeout_s=5)).row["pid"]
+    with suspended(pid):
+        answer = await session.row("select 1", timeout_s=TIMEOUT_S)
+        assert answer.look.outcome is Outcome.TIMED_OUT
+    assert (await session.row("select 2 as n", timeout_s=5)).row == {"n": 2}
+    assert budget.late_answer_at > answer.look.ended_at
+    assert budget.pace.timeout_s(TIMEOUT_S) > TIMEOUT_S
+
+
+async def test_statement_of_an_action_is_counted_until_the_server_ends_it(polled):
+    _, target, _ = polled
+    _, session = await connect(target.address, monotonic, 5)
+    answer = await session.run("select pg_sleep(0.6)", timeout_s=0.1)
+    assert (answer.look.outcome, session.usable) == (Outcome.TIMED_OUT, False)
+    assert target.address.budget.abandoned_statements == ["select pg_sleep(0.6)"]
+    await until_released(target.address.budget)
+
+
+async def test_login_of_a_failover_is_made_although_the_budget_is_used_up(polled):
+    server, target, _ = polled
+    with locked(server, "pg_authid"):
+        for _ in range(MOST_UNANSWERED):
+            await connect(target.address, monotonic, TIMEOUT_S)
+        await connect(target.address, monotonic, TIMEOUT_S, purpose=Purpose.FAILOVER)
+        wait_until(lambda: waiting_logins(server) == MOST_UNANSWERED + 1, 5, "it has logged in")
