@@ -29,7 +29,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from bench import bounds, patroni
 from bench.page import medians, write
@@ -49,6 +49,7 @@ SETTLED_S = 20
 CHECKS = 3
 SMALLEST_SHARE = 0.0001
 """The breakdown omits processes that use less of a core."""
+Result = TypeVar("Result")
 NOBODY = "nobody"
 FASTEST_PATRONI, DEFAULT_PATRONI = f"{PATRONI}, `loop_wait: 1`", f"{PATRONI}, default settings"
 COLUMNS = ON_MONITOR, ON_DATABASE_HOSTS, POSTGRES = ("monitor host", "database hosts", "PostgreSQL")
@@ -181,11 +182,14 @@ def cpu_of_check_s(cluster: InstalledCluster, idle_share: float) -> float:
     return (used_s.total() - idle_share * elapsed_s) / CHECKS
 
 
-def measure_together(setups: Sequence[str], trials: int, seconds: float) -> dict[str, Measurement]:
+def side_by_side(
+    run: Callable[..., Result], setups: Sequence[str], *arguments: object
+) -> dict[str, Result]:
+    """Call `run` for each setup in a process of its own, with a shared lock and a barrier."""
     context = multiprocessing.get_context("spawn")
     with context.Manager() as manager, ProcessPoolExecutor(len(setups), context) as pool:
         shared = manager.Lock(), manager.Barrier(len(setups))
-        futures = {setup: pool.submit(measure, setup, trials, seconds, *shared) for setup in setups}
+        futures = {setup: pool.submit(run, setup, *arguments, *shared) for setup in setups}
         # Report the pair that failed, rather than one whose wait at the barrier was cut short.
         for future in futures.values():
             if not isinstance(future.exception(), threading.BrokenBarrierError):
@@ -197,7 +201,7 @@ def _percent(share: float) -> str:
     return f"{100 * share:.2f} %"
 
 
-def _table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+def table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     first, *others = (f"| {' | '.join(cells)} |" for cells in (header, *rows))
     return "\n".join([first, f"{'|---' * len(header)}|", *others])
 
@@ -212,7 +216,7 @@ def summary(measurements: Mapping[str, Measurement]) -> str:
         check = "-" if measurement.check_s is None else f"{measurement.check_s:.2f} s"
         spread = f"{_percent(min(measurement.totals))} to {_percent(max(measurement.totals))}"
         rows.append([setup, *map(_percent, [*shares, measurement.total]), spread, check])
-    return _table(("watched by", *COLUMNS, "total", "range", "one `check`"), rows)
+    return table(("watched by", *COLUMNS, "total", "range", "one `check`"), rows)
 
 
 def breakdown(measurement: Measurement) -> str:
@@ -224,7 +228,7 @@ def breakdown(measurement: Measurement) -> str:
         for names, parts in sorted(shares.items(), key=lambda item: -sum(item[1]))
         if max(map(abs, parts)) >= SMALLEST_SHARE
     ]
-    return _table(("host", "process", "itself", "its exited children"), rows)
+    return table(("host", "process", "itself", "its exited children"), rows)
 
 
 def regressions(percents: Mapping[str, float]) -> list[str]:
@@ -247,16 +251,16 @@ def main() -> None:
     setups = list(dict.fromkeys(options.only or SETUPS))
     if any(PATRONI in setup for setup in setups) and not patroni.is_installed():
         parser.error("Patroni could not be installed. Choose the other rows with --only.")
-    measurements = measure_together(setups, options.trials, options.seconds)
+    measurements = side_by_side(measure, setups, options.trials, options.seconds)
     text = summary(measurements)
     print(text)
     for setup, measurement in measurements.items():
         print(f"\nWatched by {setup}:\n\n{breakdown(measurement)}")
     if options.write is not None:
-        table = medians([text], {0: "watched by", 4: "CPU"})
+        shown = medians([text], {0: "watched by", 4: "CPU"})
         write(
             options.write,
-            f"{table}\n\nTrials: {options.trials} consecutive periods of {options.seconds:g} s.",
+            f"{shown}\n\nTrials: {options.trials} consecutive periods of {options.seconds:g} s.",
             "idle",
         )
     bounds.exit_on(regressions({setup: 100 * m.total for setup, m in measurements.items()}))
