@@ -161,12 +161,11 @@ class PollSchedule:
         if calm and _is_working_standby(machine, name):
             routine_s = max(routine_s, STREAMING_STANDBY_EVERY_S)
         self._stalled_polls = self._stalled_polls + 1 if is_stalled(report.server) else 0
-        rest_s = 0.0 if self._pace.has_recovered(now) else self._host.rest_s
         # A reload forgets the host's last answer, and a timeout of a busy host is discarded.
         if report.host.look.outcome is Outcome.NOT_TRIED:
             routine_host_s = min(routine_s, UNSEEN_HOST_EVERY_S)
         else:
-            routine_host_s = max(self._pace.interval_s(routine_s, now), rest_s)
+            routine_host_s = max(self._pace.interval_s(routine_s, now), self._host.rest_s)
         is_rested = soon - self._host_at >= LEAST_REST_PER_CALL * self._host.probe_s
         due = is_rested and (
             soon - self._host_at >= routine_host_s

@@ -57,6 +57,8 @@ MAX_REPEATS = 3
 """How often an outdated round is repeated. A rejoin changes the cluster several times."""
 POSTPONED_S = 1800.0
 """How long the probes of a slow node may be put off, as long as their last results apply."""
+SLOW_HOST_S = 1.0
+"""How long the routine probe of a host takes that counts as slow."""
 PAUSED_S = 1.0
 AGAIN_S = 0.2
 SUSPICION_S = 5.0
@@ -334,8 +336,12 @@ class ReadinessMonitor:
 
     def _can_wait(self, name: NodeName) -> bool:
         """Return whether a node is slow, and its last results may stand meanwhile (rule 35)."""
-        machine = self._watched.machine
-        if not machine.view.report(name).is_slow or name not in self._probed:
+        machine, node = self._watched.machine, self._nodes[name]
+        is_slow = machine.view.report(name).is_slow
+        if self.is_of_now:  # Nothing has changed, so a weaker sign is enough.
+            is_slow |= node.address.budget.pace.is_slow(clock.monotonic())
+            is_slow |= node.host.budget.probe_s > SLOW_HOST_S
+        if not is_slow or name not in self._probed:
             return False
         probed_at, basis = self._probed[name]
         is_same = basis_of(machine, name) in (basis, None)

@@ -418,7 +418,7 @@ class NodeProbe:
 
         async def look_again() -> HostReport | None:
             if self._is_host_up and await self._shows_life(began):
-                if not (pace.is_strained or pace.is_still_slow(began) or self._sql.has_answered):
+                if not (pace.is_lagging(began) or self._sql.has_answered):
                     await asyncio.sleep(began + attention.timeout_s / 2 - self._monotonic())
                     if not self._sql.has_answered:
                         self._sql.connect_now(attention.timeout_s / 2)
@@ -543,6 +543,8 @@ class NodeProbe:
         )
         began = self._monotonic()
         answer = await inspect()
+        if answer.done and self._budget.pace.is_lagging(self._monotonic()):
+            self._host.budget.confirm_last_probe()
         self._safeguards_stamp = answer.field("safeguards") or self._safeguards_stamp
         if not attention.in_doubt:
             self._inspected_at, self._is_inspection_due = began, False

@@ -213,7 +213,10 @@ class SqlRound:
     server: ServerFacts | None
 
 
-def _abandon(connecting: asyncio.Task[tuple[Look, SqlSession | None]]) -> None:
+_Connected = tuple[Look, SqlSession | None]
+
+
+def _abandon(connecting: asyncio.Task[_Connected]) -> None:
     """Cancel a connection attempt, or close the session that it has already opened."""
     if connecting.cancel() or connecting.cancelled():
         return
@@ -224,6 +227,9 @@ def _abandon(connecting: asyncio.Task[tuple[Look, SqlSession | None]]) -> None:
 QUICK_TRIAL_S = 0.1
 QUICK_TRIALS = 5
 """In how many rounds in a row commits are tried. Later trials follow the connection tests."""
+
+SLOW_LOGIN_S = 30.0
+"""How long the test of a new connection may take on a slow server."""
 
 LATE_ROUNDS = 3
 """For how many rounds a slow server's session is awaited before a new one replaces it."""
@@ -259,7 +265,8 @@ class SqlProbe:
         self._settings_loaded = ""
         self._pending_restart: tuple[str, ...] = ()
         self._slot_settings: SlotSettings | None = None
-        self._connecting: asyncio.Task[tuple[Look, SqlSession | None]] | None = None
+        self._connecting: asyncio.Task[_Connected] | None = None
+        self._slow_login: asyncio.Task[_Connected] | None = None
         self._ends_at: float | None = None
         """The deadline of the query in the persistent session, or None if no query is running."""
 
@@ -292,9 +299,14 @@ class SqlProbe:
         So one is tested when the other sessions have ended, and its refusal ends ours too.
         """
         self._ends_at = self._monotonic() + timeout_s
-        earlier_status = self._status
+        earlier_status, is_login_due = self._status, fresh_due or not self._last_fresh.ok
+        is_slow = (
+            is_routine
+            and self.held is not None
+            and self._address.budget.pace.is_lagging(self._monotonic())
+        )
         try:
-            if fresh_due or not (self._last_fresh.ok or self._is_login_too_slow()):
+            if is_login_due and not is_slow:
                 self.connect_now(timeout_s, logs_in=not is_routine or self._needs_login())
             self.has_answered = False
             held, server = await self._query_held(timeout_s, reads_catalogs=fresh_due)
@@ -303,7 +315,10 @@ class SqlProbe:
                 server is not None and server.is_unused and not self._was_unused
             ):
                 self.connect_now(timeout_s, logs_in=not held.ok)
-            connected = None if self._connecting is None else await self._connecting
+            if self._connecting is None:
+                connected = self._follow_slow_login(held, is_due=is_login_due)
+            else:
+                connected = await self._connecting
         except BaseException:
             if self._connecting is not None:
                 _abandon(self._connecting)
@@ -329,7 +344,7 @@ class SqlProbe:
 
     async def _use_connection(
         self,
-        connected: tuple[Look, SqlSession | None],
+        connected: _Connected,
         held: Look,
         server: ServerFacts | None,
         earlier_status: Mapping[str, Any],
@@ -340,7 +355,12 @@ class SqlProbe:
         """Finish the test of a new connection, and keep its session if one is needed."""
         fresh, session = connected
         needs_session = not held.ok and self._may_replace_held(held)
-        if fresh.ok and session is None and (needs_session or self._needs_login()):
+        is_slow = self._address.budget.pace.is_lagging(fresh.ended_at)
+        if (
+            fresh.ok
+            and session is None
+            and (needs_session or (self._needs_login() and not is_slow))
+        ):
             earlier_status = self._status
             fresh, session = await self._open_session(timeout_s)
         if session is not None:
@@ -354,10 +374,24 @@ class SqlProbe:
         self._last_fresh = fresh
         return held, server
 
-    def _is_login_too_slow(self) -> bool:
-        """Return whether the last login timed out on a server that is still slow."""
-        is_slow = self._address.budget.pace.is_still_slow(self._monotonic())
-        return is_slow and self._last_fresh.code == UNANSWERED and self.held is not None
+    def _follow_slow_login(self, held: Look, *, is_due: bool) -> _Connected | None:
+        """Test a login in the background, and return its result in the round after it has ended.
+
+        It may take longer than any round, and would cost as much again if it were repeated.
+        """
+        login = self._slow_login
+        if login is not None and login.done():
+            self._slow_login = None
+            return login.result()
+        if login is None and is_due and held.ok:
+            opening = self._open_session(SLOW_LOGIN_S, logs_in=self._needs_login())
+            self._slow_login = asyncio.create_task(opening)
+        return None
+
+    def _end_slow_login(self) -> None:
+        if self._slow_login is not None:
+            _abandon(self._slow_login)
+        self._slow_login = None
 
     def _may_replace_held(self, held: Look) -> bool:
         """Return whether a new session should replace one that has not returned the status.
@@ -480,12 +514,11 @@ class SqlProbe:
         The test has the same deadline as the query, but gets at least `min_timeout_s` seconds.
         """
         if self._connecting is None and self._ends_at is not None:
+            self._end_slow_login()
             left_s = max(min_timeout_s, self._ends_at - self._monotonic())
             self._connecting = asyncio.create_task(self._open_session(left_s, logs_in=logs_in))
 
-    async def _open_session(
-        self, timeout_s: float, *, logs_in: bool = True
-    ) -> tuple[Look, SqlSession | None]:
+    async def _open_session(self, timeout_s: float, *, logs_in: bool = True) -> _Connected:
         address, monotonic = self._address, self._monotonic
         return await connect(
             address, monotonic, timeout_s, self.held, logs_in=logs_in, purpose=Purpose.PROBE
@@ -559,6 +592,7 @@ class SqlProbe:
         session.on_death(self._on_death)
 
     async def close(self) -> None:
+        self._end_slow_login()
         held, self._held = self._held, None
         if held is not None:
             await held.close()

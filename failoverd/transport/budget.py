@@ -179,6 +179,10 @@ class HostBudget:
         self.pace.note_answer(duration_s, now)
         self._durations_s.append(duration_s)
 
+    def confirm_last_probe(self) -> None:
+        """Note that the server was slow during the last probe too, so that was no single stall."""
+        self._durations_s.append(self._durations_s[-1])
+
     @property
     def probe_s(self) -> float:
         """How long a probe takes. The shorter of the last two counts, as one may have stalled."""

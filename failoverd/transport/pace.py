@@ -77,6 +77,10 @@ class Pace:
         """Return whether several answers were slow, and the latest ones show no recovery."""
         return bool(self.lasting_delay_s(now)) and not self.has_recovered(now)
 
+    def is_lagging(self, now: Instant) -> bool:
+        """Return whether the latest answers show more than a single stall."""
+        return self.is_strained or self.is_still_slow(now)
+
     def has_recovered(self, now: Instant) -> bool:
         """Return whether the server was slow until recently, and answers promptly again."""
         return self.is_slow(now) and self._prompt_answers >= RECOVERY_ANSWERS

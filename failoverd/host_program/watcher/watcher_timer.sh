@@ -12,7 +12,7 @@ set_timer() {
 	[ "$WANTS_START $GONE" = 'no 0' ] && { [ -z "$PSQL" ] || is_starved; } || period=50
 	case $PHASE in
 	armed)
-		period=$((BEAT_DUE > NOW ? 230 : 100))
+		period=$((BEAT_DUE > NOW ? (DEADLINE - NOW > 450 ? 450 : 230) : 100))
 		! is_missed || period=$(((DEADLINE < ASKED + ASK_EVERY ? DEADLINE : ASKED + ASK_EVERY) - NOW))
 		;;
 	expired)
