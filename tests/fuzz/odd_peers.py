@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from failoverd.core.facts.values import NodeName
 from failoverd.transport.host import Call, HostAnswer
+from tests.support.scripted_host import HostWithLanes
 
 PG1, PG2 = NodeName("pg1"), NodeName("pg2")
 LIKELY = {
@@ -32,12 +33,11 @@ LIKELY = {
 }  # fmt: skip
 
 
-class OddHost:
+class OddHost(HostWithLanes):
     """A host whose replies have a valid nonce, the given exit status and the given fields."""
 
-    node = PG1
-
     def __init__(self, overrides: dict[str, str | None], status: int) -> None:
+        super().__init__()
         fields = {**LIKELY, **overrides}
         self._lines = "".join(f"{k}={v}\n" for k, v in fields.items() if v is not None)
         self._status = status
@@ -52,9 +52,6 @@ class OddHost:
         call = Call(PG1, verb, arguments, "nonce")
         text = f"begin=nonce\n{self._lines}nonce=nonce\n"
         return call.answer(self._status, text, 0.001)
-
-    async def close(self) -> None:
-        pass
 
 
 # A broken PostgreSQL server, or another program listening on its port.

@@ -13,6 +13,7 @@ from failoverd.core.policy import StepLimits
 from failoverd.core.state.effects import Redirect
 from failoverd.effects.context import EffectContext, Node
 from failoverd.effects.redirect.redirect import redirect
+from failoverd.transport.budget import HostBudget
 from failoverd.transport.host import HostAnswer
 from failoverd.transport.postgres import SqlAddress
 from tests.support.builders import PG1, PG2
@@ -50,6 +51,7 @@ class FakeHost:
     asked: list[tuple[str, str]] = field(default_factory=list)
     waited_s: float = 0.0
     """The sum of the timeouts of the calls that it has not answered."""
+    budget: HostBudget = field(default_factory=HostBudget)
 
     async def call(self, verb, arguments, *, timeout_s, data=None):
         self.asked.append((arguments["mode"], arguments.get("ask", "")))

@@ -17,11 +17,13 @@ from failoverd.core.state.events import DeadManLost
 from failoverd.daemon import dead_man_renewal
 from failoverd.daemon.dead_man_renewal import DeadManRenewal, RenewalResult
 from failoverd.effects.context import Node
+from failoverd.transport.budget import Purpose
 from failoverd.transport.error_outcomes import Failure
 from failoverd.transport.host import Call
 from failoverd.transport.postgres import SqlAddress, SqlAnswer
 from tests.support.builders import PG1, gone, look, view
 from tests.support.lease import LEASE, fencing_cluster, leased_cluster, primary, witness
+from tests.support.scripted_host import HostWithLanes
 from tests.support.smart_shutdown import shutting_down
 from tests.support.unattended import healthy_cluster
 from tests.support.virtual_time import BEGAN, run_in_virtual_time, virtual_now
@@ -35,10 +37,11 @@ def uptime_cs() -> int:
     return int((UPTIME_S + virtual_now() - BEGAN) * 100)
 
 
-class ScriptedHost:
+class ScriptedHost(HostWithLanes):
     """The primary's host over SSH. It stops answering `silent_after_s` into the test."""
 
     def __init__(self) -> None:
+        super().__init__()
         self.renewals: list[dict[str, str]] = []
         self.silent_after_s = math.inf
         self.name, self.verdict, self.exit_status = LEASE, "renewed", 0
@@ -75,7 +78,12 @@ class ScriptedSession:
     def usable(self) -> bool:
         return virtual_now() - BEGAN < self.silent_after_s
 
-    async def connect(self, _address, _monotonic, timeout_s):
+    @property
+    def is_delivered(self) -> bool:
+        return self.usable
+
+    async def connect(self, _address, _monotonic, timeout_s, *, purpose):
+        assert purpose is Purpose.PROBE
         await asyncio.sleep(DELAY_S if self.usable else timeout_s)
         return None, self if self.usable else None
 

@@ -31,6 +31,7 @@ from failoverd.transport.ssh import SshConnectionPool
 from tests.support.builders import PG1
 from tests.support.config_files import SHORT
 from tests.support.lease import fencing_cluster, leased_cluster
+from tests.support.scripted_host import HostWithLanes
 from tests.support.unattended import UNATTENDED
 from tests.support.waiting import until
 
@@ -38,12 +39,11 @@ ADDRESS = SqlAddress("127.0.0.1", 1, "failoverd", "postgres", lambda: None, "dis
 POLICY = Policy(nodes={PG1: NodePolicy("127.0.0.1", 1)}, interval_s=0.1)
 
 
-class Host:
+class Host(HostWithLanes):
     """A host on which actions hang if `hangs` is set. Probes always return."""
 
-    node = PG1
-
     def __init__(self, *, hangs):
+        super().__init__()
         self.hangs = hangs
         self.looks = 0
         self.acts = 0
@@ -58,9 +58,6 @@ class Host:
         return HostAnswer(Outcome.LOST, None, {}, CommandRun(PG1, verb, "", 0.0))
 
     def set_priority(self, priority):
-        pass
-
-    async def close(self):
         pass
 
 

@@ -12,14 +12,14 @@ from failoverd.probe.host import SILENT_HOST_S, look_at_host, reach_node
 from failoverd.transport.error_outcomes import Failure
 from failoverd.transport.host import Call
 from tests.support.builders import PG1
+from tests.support.scripted_host import HostWithLanes
 
 
-class HalfSilentHost:
+class HalfSilentHost(HostWithLanes):
     """A host whose `status` times out at once and whose socket check takes the given time."""
 
-    node = PG1
-
     def __init__(self, socket_takes_s: float) -> None:
+        super().__init__()
         self.socket_takes_s = socket_takes_s
 
     async def call(self, verb, arguments, *, timeout_s):
@@ -33,9 +33,6 @@ class HalfSilentHost:
             return call.failed(Failure(Outcome.TIMED_OUT, "no answer in time"), timeout_s)
         return call.answer(0, "begin=nonce\nanswer=accepting\nnonce=nonce", self.socket_takes_s)
 
-    async def close(self) -> None:
-        pass
-
 
 @pytest.mark.parametrize(("takes_s", "outcome"), [(0.0, Outcome.OK), (30.0, Outcome.NOT_TRIED)])
 def test_socket_result_counts_only_within_the_round(takes_s, outcome):
@@ -47,10 +44,11 @@ def test_socket_result_counts_only_within_the_round(takes_s, outcome):
     assert clock.monotonic() - began < SILENT_HOST_S + 15
 
 
-class StandbyHost:
+class StandbyHost(HostWithLanes):
     """A host that gets these answers from `pg_isready`, by the host that it tries."""
 
     def __init__(self, answers) -> None:
+        super().__init__()
         self.answers = answers
 
     async def call(self, verb, arguments, **_):
