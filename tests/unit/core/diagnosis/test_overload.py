@@ -8,12 +8,12 @@ import time
 from dataclasses import replace
 
 import pytest
-from failoverd.probe.new_session import with_timeout_cause
 
 from failoverd.core.diagnosis.diagnosis import OVERRIDABLE
-from failoverd.core.diagnosis.overload import OVERLOADED_SILENCE_S, UNANSWERED
-from failoverd.core.facts.cluster import Outcome
+from failoverd.core.diagnosis.overload import OVERLOADED_SILENCE_S
+from failoverd.core.facts.cluster import UNANSWERED, Outcome
 from failoverd.core.state.states import Suspect
+from failoverd.transport.budget import Purpose
 from failoverd.transport.postgres import SqlAddress, connect
 from tests.support.builders import gone, hung, streaming, watching
 
@@ -71,6 +71,6 @@ async def test_timeout_is_unanswered_only_if_the_host_accepts_the_connection(is_
         host, port = listener.getsockname()
         _, filler = await asyncio.open_connection(host, port)
         address = SqlAddress(host, port, "failoverd", "postgres", lambda: None, "disable")
-        look, _ = await with_timeout_cause(connect(address, time.monotonic, 0.6), address, 0.6)
+        look, _ = await connect(address, time.monotonic, 0.6, purpose=Purpose.PROBE)
         filler.close()
     assert (look.outcome, look.code) == (Outcome.TIMED_OUT, code)
