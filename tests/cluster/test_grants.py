@@ -16,7 +16,8 @@ from failoverd.effects.confirm_primary import DEFAULT_WRITE, LOCAL_WRITE, PRIMAR
 from failoverd.effects.fence import STREAMS
 from failoverd.effects.prepare_primary import CHECKPOINT, SLOTS
 from failoverd.effects.promote import EXPIRES, GUARDED, READERS, TERMINATE
-from failoverd.probe.server import STATUS, server_facts
+from failoverd.host_program.status_query import STATUS, WHOLE_STATUS
+from failoverd.probe.server import server_facts
 from failoverd.probe.write_check import WRITE_CHECK
 from failoverd.transport.postgres import SqlAddress, connect
 from tests.cluster.harness import servers
@@ -48,7 +49,7 @@ async def test_monitoring_role_can_read_status_and_promote_but_has_no_admin_righ
     primary = running(servers.start_primary(installations(binaries), work_dir))
     postgres.sql(primary, grants(binaries.major, ROLE))
     session = await session_of(primary)
-    answer = await session.row(STATUS, timeout_s=TIMEOUT_S)
+    answer = await session.row(WHOLE_STATUS, timeout_s=TIMEOUT_S)
     facts = server_facts(answer.row, answer.look.began_at)
     assert facts.version // 10000 == binaries.major
     assert facts.data_directory == str(primary.data_dir.resolve())

@@ -10,7 +10,8 @@ import pytest
 
 from failoverd.core.facts.cluster import Look, Outcome
 from failoverd.demo import postgres
-from failoverd.probe.server import STATUS, SqlProbe, server_facts
+from failoverd.host_program.status_query import STATUS, WHOLE_STATUS
+from failoverd.probe.server import SqlProbe, server_facts
 from failoverd.transport.postgres import SETTINGS, SqlAddress, SqlAnswer, connect
 from tests.cluster.harness import servers
 from tests.cluster.harness.pooler import PROGRAM, pgbouncer
@@ -24,7 +25,7 @@ def address(port: int, user: str = "postgres") -> SqlAddress:
     return SqlAddress("127.0.0.1", port, user, "postgres", lambda: "x", "disable")
 
 
-async def query_once(port: int, user: str = "postgres", statement: str = STATUS) -> SqlAnswer:
+async def query_once(port: int, user: str = "postgres", statement: str = WHOLE_STATUS) -> SqlAnswer:
     probe, session = await connect(address(port, user), monotonic, 5)
     if session is None:
         return SqlAnswer(probe)
