@@ -29,7 +29,9 @@ def gate_of(server=SERVER, host=HOST, **postgres):
 
 
 def run(script):
-    return subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False)
+    """Pass the script on standard input, as `setup` does. An argument is limited to 128 kB."""
+    shell = ["sh", "-c", 'eval "$(cat)"']
+    return subprocess.run(shell, input=script, capture_output=True, text=True, check=False)
 
 
 def test_unit_gets_a_drop_in_and_only_a_start_script_needs_an_added_line():
