@@ -17,10 +17,10 @@ from typing import Any
 from failoverd.journal.codec import VERSION
 from failoverd.journal.errors import corrupt
 
-SCHEMA_VERSION = 8
+SCHEMA_VERSION = 9
 """The version of the journal's format.
 
-Versions 4 to 8 have the same tables as version 3. The number was raised because their records may
+Versions 4 to 9 have the same tables as version 3. The number was raised because their records may
 hold data that earlier releases cannot read.
 """
 

@@ -31,6 +31,7 @@ RELEASES = (
     Release("0.2.0", 5, "c6c250d950635a71e288970909f04aa2d5689eba"),
     Release("0.2.0", 6, "440f49884ea6656a03e65bdd873b5fe12bd6e7f5"),
     Release("0.3.0", 7, "7f514b5f028b6c564f44ab20a518a9034a764296"),
+    Release("0.4.0", 8, "e023c8adca32c96477c440889cb89b689da37681"),
 )
 """Every past release, oldest first. Add one when CHANGELOG.md gets a section after it."""
 PREVIOUS = RELEASES[-1]
@@ -42,6 +43,8 @@ BEFORE_SCHEMA_7 = RELEASES[3].commit
 """The last release with journals of schema 6, and without a unit for the keeper."""
 BEFORE_SMART_SHUTDOWN = RELEASES[4].commit
 """The last release whose watcher holds a smart shutdown open."""
+BEFORE_BUDGET = RELEASES[5].commit
+"""The last release that does not limit the work that it leaves on a slow server."""
 OLDEST_HOST_PROGRAM = "466497b76a74e91a7f8e4931b05e7f10841e9358"
 """A later build of version 0.1.0, whose host program refuses arguments that it does not know."""
 
