@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sqlite3
 import subprocess
+import sys
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -32,6 +33,7 @@ from failoverd.daemon.leadership.etcd_records import (
     read_leader,
     read_peer_report,
     read_shared,
+    shared_part,
 )
 from failoverd.daemon.leadership.terms import Terms
 from failoverd.daemon.notifications.spool import Spool
@@ -41,6 +43,8 @@ from failoverd.journal.store import Journal
 from failoverd.observability.history import Incidents
 from failoverd.transport.etcd import KeyValue
 from tests.compatibility.stored_shape import stored_examples
+from tests.support.releases import BEFORE_BUDGET, package_before
+from tests.support.scripted_overload import overloaded
 from tests.support.written import block
 
 HERE = Path(__file__).parent
@@ -136,6 +140,26 @@ def test_etcd_records_round_trip():
         False,
     )
     assert peer_report_text(report, Instant(100.0)) == IN_ETCD[key]
+
+
+READ_MACHINE = """
+import sys
+from failoverd.core.state.machine import Machine
+from failoverd.journal.codec import loads
+print(loads(Machine, sys.stdin.read()).memory.primary)
+"""
+
+
+def test_earlier_follower_reads_the_state_of_an_overloaded_primary(tmp_path):
+    """Otherwise it could not take over, if leadership moved during a rolling upgrade."""
+    machine = overloaded().machine
+    assert machine.memory.doubt.is_writing
+    result = subprocess.run(
+        [sys.executable, "-c", READ_MACHINE], input=dumps(shared_part(machine)), cwd=tmp_path,
+        env={"PYTHONPATH": str(package_before(BEFORE_BUDGET))}, capture_output=True, text=True,
+        check=False,
+    )  # fmt: skip
+    assert result.stdout == "pg1\n", result.stderr
 
 
 def test_shared_incident_log_round_trips():

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 
 from failoverd import clock
-from failoverd.core.facts.cluster import ClusterView, DaemonReport, NodeReport
+from failoverd.core.facts.cluster import DaemonReport, NodeReport
 from failoverd.core.facts.values import Instant
 from failoverd.core.leadership import (
     BEAT_S,
@@ -37,6 +37,7 @@ from failoverd.daemon.leadership.etcd_records import (
     peer_report_text,
     read_leader,
     read_shared,
+    shared_part,
 )
 from failoverd.daemon.leadership.interface import (
     Leadership,
@@ -233,10 +234,8 @@ class EtcdLeadership(Leadership):
 
     def _document(self, machine: Machine) -> str:
         group = self._group or TermRecord(self._journal.identity, Term(0))
-        # An outage's times mean nothing to another process, and older daemons reject the field.
-        bare = replace(machine, view=ClusterView({}), memory=replace(machine.memory, outage=None))
         document = {"version": VERSION, "group": group.group, "terms_from": group.term}
-        return json.dumps({**document, "machine": dumps(bare)})
+        return json.dumps({**document, "machine": dumps(shared_part(machine))})
 
     # Background tasks.
 

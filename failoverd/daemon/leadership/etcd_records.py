@@ -13,7 +13,7 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BaseModel, Field, StrictBool, StrictStr, ValidationError
 
-from failoverd.core.facts.cluster import SPOKE, DaemonReport, NodeReport
+from failoverd.core.facts.cluster import SPOKE, ClusterView, DaemonReport, NodeReport
 from failoverd.core.facts.values import Epoch, Instant, NodeName, WallTime
 from failoverd.core.leadership import Term
 from failoverd.core.reporting.journal_entry import JournalEntry
@@ -88,6 +88,17 @@ class SharedMachine:
     """
     machine: Machine | None = None
     text: str = ""
+
+
+def shared_part(machine: Machine) -> Machine:
+    """Return the cluster state as the leader stores it in etcd.
+
+    What is left out means nothing to another process, and older daemons reject its fields.
+    """
+    doubt = machine.memory.doubt
+    doubt = doubt and replace(doubt, wal_written=None, is_writing=False)
+    memory = replace(machine.memory, outage=None, doubt=doubt)
+    return replace(machine, view=ClusterView({}), memory=memory)
 
 
 def read_shared(stored: KeyValue | None) -> SharedMachine:
