@@ -41,6 +41,7 @@ from failoverd.survey.comparison import compare_nodes
 from failoverd.survey.findings import ReadinessFindings, Scope
 from failoverd.survey.owners import with_owners
 from failoverd.survey.probes import daemon_host_readiness
+from failoverd.transport.budget import Lane
 
 NODES_S = 3.0
 
@@ -191,6 +192,7 @@ async def _probe_node(name: NodeName, node: Node, *, commits_may_wait: bool = Fa
         primary_address=None,
         timeout_s=NODES_S,
         commits_may_wait=commits_may_wait,
+        inspection_lane=Lane.STATUS,
     )
     try:
         return await probe.round(look, lambda: None, lambda _: 0.0)

@@ -82,6 +82,8 @@ class Attention:
     """Whether even an urgent host probe measures the free space, because a start has failed."""
     commits_may_wait: bool = False
     """Whether commits that wait for a standby can take all of the server's connections."""
+    inspection_lane: Lane = Lane.ROUTINE
+    """Where the routine host probe waits. Only a later round would report one that had to."""
     is_wal_needed: bool = False
     """Whether the write check must write even on an idle primary, because a node is being repaired.
 
@@ -518,7 +520,7 @@ class NodeProbe:
             limit_s = _host_limit_s(attention.timeout_s)
             if (
                 self._host.budget.probe_s < limit_s
-                and not self._host.budget.turns[Lane.ROUTINE].locked()
+                and not self._host.budget.turns[attention.inspection_lane].locked()
             ):
                 await asyncio.wait({self._routine_probe}, timeout=limit_s)
 
@@ -539,6 +541,7 @@ class NodeProbe:
             "status",
             arguments,
             timeout_s=BUSY_HOST_S,
+            lane=attention.inspection_lane,
             patience_s=SLOW_HOST_S,
         )
         began = self._monotonic()
