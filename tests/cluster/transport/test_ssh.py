@@ -649,7 +649,8 @@ async def test_timeout_of_one_call_does_not_abort_other_calls(sshd, keys, connec
     long = asyncio.create_task(host.call("reach", arguments, timeout_s=60))
     pid = await asyncio.to_thread(pid_in, keys.directory / "pid")
     (keys.directory / "pid").unlink()
-    short = await host.call("reach", arguments, timeout_s=5)
+    # Calls for the same server would share one pg_isready.
+    short = await host.call("reach", {**arguments, "port": "5433"}, timeout_s=5)
     assert short.outcome is Outcome.TIMED_OUT
     os.kill(pid, signal.SIGKILL)
     answer = await long
