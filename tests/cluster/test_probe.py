@@ -19,6 +19,7 @@ from failoverd.demo import postgres
 from failoverd.effects.context import Node
 from failoverd.probe.node import Attention, NodeProbe
 from failoverd.transport.local import LocalHost
+from failoverd.transport.pace import LONGEST_TIMEOUT_S
 from failoverd.transport.postgres import SqlAddress, connect
 from tests.cluster.harness import servers
 from tests.cluster.harness.nodes import node
@@ -91,8 +92,10 @@ async def test_slow_host_is_not_reported_as_timed_out_while_its_server_answers(p
     """A host reported as timed out would block fencing and switchovers."""
 
     class BusyHost(LocalHost):
+        delay_s = 2.0
+
         async def _run(self, *words, **more):
-            await asyncio.sleep(2.0)
+            await asyncio.sleep(self.delay_s)
             return await super()._run(*words, **more)
 
     busy = BusyHost(NodeName("pg1"), monotonic)
@@ -107,9 +110,11 @@ async def test_slow_host_is_not_reported_as_timed_out_while_its_server_answers(p
     doubted = await poll(node_probe, timeout_s=1.0, in_doubt=True)
     assert doubted.host.look.ok
     postgres.kill(pair.primary)
+    busy.delay_s = 2 * LONGEST_TIMEOUT_S  # A host that is known to be slow gets more time.
     dead = await poll(node_probe, timeout_s=1.0)
     assert dead.host.look.outcome is Outcome.TIMED_OUT
     await node_probe.close()
+    await busy.close()
 
 
 async def test_poll_uses_only_the_open_session_between_new_connections(pair):
@@ -224,9 +229,11 @@ async def test_thousand_connection_attempts_to_a_hung_server_leak_nothing(pair):
             *(connect(target.address, monotonic, 0.05) for _ in range(20))
         )
         assert {attempt.outcome for attempt, _ in attempts} == {Outcome.TIMED_OUT}
+    # The first logins are watched until the server lets go of them, and hold back all others.
+    assert descriptors() <= open_before + 2 + 20
+    postgres.signal_all(pair.primary, signal.SIGCONT)
     await until(lambda: len(asyncio.all_tasks()) == loop_tasks, "every task has ended")
     await until(lambda: descriptors() <= open_before + 2, "every descriptor is closed")
-    postgres.signal_all(pair.primary, signal.SIGCONT)
 
 
 async def test_session_timeouts_leak_nothing(pair):
