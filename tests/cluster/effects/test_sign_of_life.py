@@ -8,16 +8,15 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.values import NodeName
 from failoverd.demo import postgres
 from failoverd.effects.attempt import LAST_LOOK_S, Attempt
 from failoverd.effects.context import ACT_LIFETIME_S
 from failoverd.effects.fence import sign_of_life
 from failoverd.probe.node import Attention, NodeProbe
-from failoverd.transport.host import HostAnswer
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
+from tests.support.waiting import until
 
 
 def make_unreachable(context, name):
@@ -94,23 +93,22 @@ def test_final_probe_of_a_very_distant_node_ends_before_the_promote_request_expi
 
 async def test_slow_host_that_refuses_connections_gets_more_time_to_answer(primary, monkeypatch):
     context = make_unreachable(effect_context(primary), NodeName("pg1"))
-    node, limits_s = context.nodes[NodeName("pg1")], []
+    node = context.nodes[NodeName("pg1")]
     call = node.host.call
 
     async def slow_call(verb, arguments, *, timeout_s):
-        if verb == "status":
-            limits_s.append(timeout_s)
-        answer = await call(verb, arguments, timeout_s=30)
-        return answer if timeout_s > 1 else HostAnswer(Outcome.TIMED_OUT, None, {}, answer.run)
+        answer = await call(verb, arguments, timeout_s=timeout_s)
+        delay_s = 1.2 if verb == "status" else 0.0
+        await asyncio.sleep(delay_s)
+        return replace(answer, run=replace(answer.run, duration_s=answer.run.duration_s + delay_s))
 
     monkeypatch.setattr(node.host, "call", slow_call)
     probe = NodeProbe(
         node.name, node.address, node.host, node.arguments, context.monotonic, lambda: None
     )
-    attention = Attention(True, True, True, True, False, None, 1.0)
-    reports = [await probe.round(attention, lambda: None, lambda _: 0.0) for _ in range(3)]
+    attention, reports = Attention(True, True, True, True, False, None, 1.0), []
+    for _ in range(3):
+        reports.append(await probe.round(attention, lambda: None, lambda _: 0.0))
+        await until(lambda: not node.host.budget.is_overdue, "the late call has ended")
     await probe.close()
-    assert (limits_s, [report.host.look.ok for report in reports]) == (
-        [1, 2, 2],
-        [False, True, True],
-    )
+    assert [report.host.look.ok for report in reports] == [False, True, True]
