@@ -159,8 +159,6 @@ def measure(
                 print(
                     f"{condition.load}, {condition.percent} %, {setup}: {cell([trial])}", flush=True
                 )
-                    Path("/tmp/throttled.log").write_text(cluster.monitor.log_text)
-                    print(trial.protected, time.strftime("%T"))
     except BaseException:
         barrier.abort()
         raise
