@@ -79,10 +79,7 @@ async def _status(
     host: Host, arguments: Mapping[str, str], monotonic: Monotonic, timeout_s: float
 ) -> HostReport:
     began = monotonic()
-    patience_s = host.budget.pace.timeout_s(timeout_s)
-    answer = await host.call_in_turn(
-        "status", arguments, timeout_s=timeout_s, lane=Lane.STATUS, patience_s=patience_s
-    )
+    answer = await host.call_in_turn("status", arguments, timeout_s=timeout_s, lane=Lane.STATUS)
     return host_report_of(answer, began, monotonic())
 
 

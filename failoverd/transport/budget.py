@@ -34,7 +34,7 @@ class Purpose(enum.Enum):
     PROBE = enum.auto()
     """A poll or a renewal. Its session is kept, even if a statement times out."""
     ACTION = enum.auto()
-    """A job or a repair. It waits only for work that was abandoned."""
+    """A job or a repair. It does not wait for the first unanswered request."""
     FAILOVER = enum.auto()
     """A step of a failover or switchover. It never waits, because its result may prove a fence."""
 
@@ -80,7 +80,7 @@ class ServerBudget:
                 is_shared = any(now - r.sent_at < SECOND_LOGIN_AFTER_S for r in abandoned_logins)
                 return unanswered < MOST_UNANSWERED and not is_shared
             case Purpose.ACTION:
-                return len(self._abandoned) < MOST_UNANSWERED
+                return unanswered < MOST_UNANSWERED
             case Purpose.FAILOVER:
                 return True
 

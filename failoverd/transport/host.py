@@ -160,8 +160,9 @@ class Host(abc.ABC):
     ) -> HostAnswer:
         """Run an operation that may safely end late, after the previous one in its lane.
 
-        If the host has got the request, the caller waits for up to `patience_s`. After a timeout
-        the call goes on and keeps its lane, because ending it would cost a new SSH login.
+        If the host has got the request, the caller waits for up to `patience_s`, and for a status
+        as long as the host's pace suggests. After a timeout the call goes on and keeps its lane,
+        because ending it would cost a new SSH login.
         """
         began, turn = self._monotonic(), self.budget.turns[lane]
         try:
@@ -171,6 +172,8 @@ class Host(abc.ABC):
             return self._give_up(lane, Call(self._node, verb, arguments, ""), began)
         if lane is Lane.ROUTINE:
             began = self._monotonic()
+        elif lane is Lane.STATUS:
+            patience_s = max(patience_s, self.budget.pace.timeout_s(timeout_s))
         task = asyncio.create_task(self.call(verb, arguments, timeout_s=timeout_s + LATE_S))
         self._in_lane[lane] = task
         task.add_done_callback(functools.partial(self._end_turn, lane, verb))

@@ -16,7 +16,6 @@ from failoverd.effects.fence import sign_of_life
 from failoverd.probe.node import Attention, NodeProbe
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
-from tests.support.waiting import until
 
 
 def make_unreachable(context, name):
@@ -106,9 +105,7 @@ async def test_slow_host_that_refuses_connections_gets_more_time_to_answer(prima
     probe = NodeProbe(
         node.name, node.address, node.host, node.arguments, context.monotonic, lambda: None
     )
-    attention, reports = Attention(True, True, True, True, False, None, 1.0), []
-    for _ in range(3):
-        reports.append(await probe.round(attention, lambda: None, lambda _: 0.0))
-        await until(lambda: not node.host.budget.is_overdue, "the late call has ended")
+    attention = Attention(True, True, True, True, False, None, 1.0)
+    reports = [await probe.round(attention, lambda: None, lambda _: 0.0) for _ in range(3)]
     await probe.close()
     assert [report.host.look.ok for report in reports] == [False, True, True]
