@@ -49,7 +49,7 @@ class Life:
         self.stopping = False
         """True during an orderly stop, when only replies to pending effects are processed."""
         self.looks = TargetProbes(d)
-        self.rounds = Poller(d, self.looks)
+        self.rounds = Poller(d, self.looks, self.effects.all_nodes)
 
 
 class Daemon:

@@ -3,8 +3,8 @@
 No effect is modelled. What is simulated is what lies beyond the daemon:
 
 - time: event_loop.py
-- SQL: sql_transport.py and statements.py
-- hosts: host_transport.py and host_program.py
+- SQL: sql_transport.py, wire.py, backends.py and statements.py
+- hosts: host_transport.py, host_calls.py, load.py and host_program.py
 - fence agents and commands: fence_agents.py
 - the keeper and redirect targets: keeper_transport.py and targets.py
 """
@@ -32,8 +32,9 @@ from failoverd.daemon.dead_man_renewal import DeadManRenewal
 from failoverd.daemon.journaled_machine import EffectsToStart
 from failoverd.effects import fence, keeper, perform
 from failoverd.effects.context import EffectContext, Node, context_of_machine
+from failoverd.probe import server as server_probe
 from failoverd.transport import fence_agent, postgres
-from tests.sim.model import fence_agents, sql_transport
+from tests.sim.model import fence_agents, real_probes, sql_transport
 from tests.sim.model.event_loop import Replacements, VirtualLoop
 from tests.sim.model.host_transport import NODE_ARGUMENTS, SimulatedHost
 from tests.sim.model.keeper_transport import SimulatedKeeper
@@ -41,6 +42,7 @@ from tests.sim.model.kernel import Owner
 from tests.sim.model.postgres import PORT
 from tests.sim.model.running_effect import CURRENT_EFFECT, RunningEffect
 from tests.sim.model.targets import SimulatedTarget
+from tests.sim.model.wire import SimulatedWire
 
 if TYPE_CHECKING:
     from tests.sim.model.daemon import Daemon
@@ -52,13 +54,13 @@ class Effects:
     """Does for the real effect runner and the real renewals what daemon/supervisor.py does."""
 
     def __init__(self, d: Daemon, process: Owner) -> None:
-        self._d = d
+        self._d, self._process = d, process
         self._keeper = SimulatedKeeper(d)
         self.loop = VirtualLoop(d.world.kernel, process, d.monotonic, self._replacements())
         self._runner = effect_runner.EffectRunner(self._context, self._deliver)
         self._under_way: set[tuple[int, Effect]] = set()
         self._has_begun_ahead = False
-        self._nodes = {name: self._node(name) for name in d.world.hosts}
+        self.all_nodes = {name: self._node(name) for name in d.world.hosts}
         self._targets = {name: SimulatedTarget(d, each) for name, each in d.world.targets.items()}
         self._caches: dict[str, Any] = {"clocks": {}, "wal": {}, "frozen_at": {}}
         self._renewal = DeadManRenewal(self, d.happens, lambda *_: None)
@@ -81,7 +83,13 @@ class Effects:
                 clock_gettime=lambda _: d.monotonic(),
                 CLOCK_BOOTTIME=None,
             ),
-            (postgres, "_open_connection"): partial(sql_transport.open_connection, d),
+            (postgres, "_open_connection"): partial(
+                sql_transport.open_connection, d, self._process
+            ),
+            (postgres, "login_turn"): partial(sql_transport.watched_login_turn, d),
+            (postgres, "Wire"): SimulatedWire,
+            (server_probe, "server_facts"): real_probes.server_facts,
+            (server_probe, "sees_commit_wait"): real_probes.sees_commit_wait,
             (fence_agent, "run_program"): partial(fence_agents.run_agent, d),
             (fence, "run_program"): partial(fence_agents.run_command, d),
             (keeper, "read_identity"): self._keeper.read_identity,
@@ -98,7 +106,8 @@ class Effects:
         address = postgres.SqlAddress(
             d.world.address(name), PORT, "failoverd", "postgres", lambda: None
         )
-        return Node(name, SimulatedHost(d, name), address, NODE_ARGUMENTS, rungs, REPLICATION)
+        host = SimulatedHost(d, name, self._process)
+        return Node(name, host, address, NODE_ARGUMENTS, rungs, REPLICATION)
 
     def _context(self) -> EffectContext:
         d = self._d
@@ -166,7 +175,7 @@ class Effects:
 
     @property
     def nodes(self) -> dict[NodeName, Node]:
-        return {name: self._nodes[name] for name in self._d.policy.nodes}
+        return {name: self.all_nodes[name] for name in self._d.policy.nodes}
 
     @property
     def leadership(self) -> Effects:

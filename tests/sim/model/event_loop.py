@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import itertools
 from collections import deque
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from types import ModuleType
 from typing import Any
+
+import asyncpg
 
 from tests.sim.model.kernel import Kernel, Owner, Steps
 
@@ -34,6 +37,23 @@ class _Handle:
         self.callback = None
 
 
+class _NumberedFuture(asyncio.Future[Any]):
+    """A future whose place in a set does not depend on its address, so that runs repeat."""
+
+    number = 0
+
+    def __hash__(self) -> int:
+        return self.number
+
+
+def _is_expected(error: BaseException, task: asyncio.Task[Any]) -> bool:
+    """Return whether an exception is failoverd's own, or a statement's, which has its own task."""
+    is_statement = getattr(task.get_coro(), "__qualname__", "") == "SqlSession._run"
+    if is_statement and isinstance(error, asyncpg.PostgresError | asyncpg.InterfaceError | OSError):
+        return True
+    return type(error).__module__.startswith("failoverd.")
+
+
 class VirtualLoop(asyncio.AbstractEventLoop):
     """Inside `with loop`, this is the running loop, and `replacements` are in effect.
 
@@ -50,6 +70,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         ]
         self._ready: deque[_Handle] = deque()
         self._is_scheduled = False
+        self._future_numbers = itertools.count()
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._outer_loop: asyncio.AbstractEventLoop | None = None
 
@@ -66,9 +87,18 @@ class VirtualLoop(asyncio.AbstractEventLoop):
 
     # The simulator's side.
 
-    async def run(self, steps: Steps, *, outlives_caller: bool = False) -> Any:
-        """Run a process of the model, and return its result. A cancellation normally ends it."""
-        future = self.create_future()
+    async def run(
+        self,
+        steps: Steps,
+        *,
+        outlives_caller: bool = False,
+        future: asyncio.Future[Any] | None = None,
+    ) -> Any:
+        """Run a process of the model, and return its result. A cancellation normally ends it.
+
+        Whoever passes the `future` of that result can set another one first.
+        """
+        future = future or self.create_future()
 
         def deliver() -> Steps:
             result = yield from steps
@@ -121,10 +151,10 @@ class VirtualLoop(asyncio.AbstractEventLoop):
             self._kernel.after(0.0, self._wake)
 
     def _check_task(self, task: asyncio.Task[Any]) -> None:
-        """Fail on a bug, even in a task that nobody awaits. failoverd's own exceptions are none."""
+        """Fail on a bug, even in a task that nobody awaits."""
         del self._tasks[task]
         error = None if task.cancelled() else task.exception()
-        if error is not None and not type(error).__module__.startswith("failoverd."):
+        if error is not None and not _is_expected(error, task):
             self.fail(error)
 
     # asyncio's side.
@@ -147,7 +177,9 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         return handle
 
     def create_future(self) -> asyncio.Future[Any]:
-        return asyncio.Future(loop=self)
+        future = _NumberedFuture(loop=self)
+        future.number = next(self._future_numbers)
+        return future
 
     def create_task(self, coro: Coroutine[Any, Any, Any], **options: Any) -> asyncio.Task[Any]:
         task = asyncio.Task(coro, loop=self, **options)

@@ -16,12 +16,14 @@ from failoverd.core.leadership import split_owner
 from failoverd.core.state.effects import StopMode
 from tests.sim.model import (
     logical_slots,
+    probe_verbs,
     rejoin_verbs,
     restart_verbs,
     standby_verbs,
     upkeep_verbs,
     wal_verbs,
 )
+from tests.sim.model.backends import leave_psql_login
 from tests.sim.model.dead_man_verbs import DEAD_MAN, arm, switch_status, write_record
 from tests.sim.model.host_request import (
     ALIVE,
@@ -133,6 +135,8 @@ def perform(world: World, host: Host, act: Act) -> Steps:
 
 
 def _run_verb(world: World, host: Host, act: Act) -> Steps:
+    if act.verb in _LOG_IN:
+        leave_psql_login(world, host, act.verb)
     answer = VERBS[act.verb](world, host, act)
     return (yield from answer) if isinstance(answer, Generator) else answer
 
@@ -310,6 +314,11 @@ def _needs_only_a_session(world: World, host: Host, act: Act) -> Answer:
     return Answer(DONE) if host.server.lets_in(world.now) else Answer(NOT_DONE, SILENT)
 
 
+def _status(world: World, host: Host, act: Act) -> Answer:
+    fields = probe_verbs.why_silent(host) if act.explains_silence else {}
+    return Answer(DONE, facts=facts(world, host, 0.0), fields=fields)
+
+
 def _reports(**fields: object) -> Verb:
     return lambda world, host, act: Answer(DONE, fields=dict(fields))
 
@@ -357,7 +366,8 @@ VERBS: dict[str, Verb] = {
     **_ACTIONS,
     **DEAD_MAN,
     "bypass_archive": lambda world, host, act: Answer(DONE),  # There is no archive to wait for.
-    "status": lambda world, host, act: Answer(DONE, facts=facts(world, host, 0.0)),
+    "status": _status,
+    "reach": probe_verbs.reach,
     "settings": standby_verbs.settings,
     "upstream": standby_verbs.upstream,
     "wal_end": wal_verbs.wal_end,
@@ -376,7 +386,14 @@ VERBS: dict[str, Verb] = {
     "login": _reports(login=f"0 0 {SYSTEM}|1", system_identifier=SYSTEM),
 }
 
-_OF_ANY_CLUSTER = frozenset({"status", "rejoin_status", "relation_sizes", *DEAD_MAN})
+_LOG_IN = frozenset({
+    "freeze", "thaw", "follow", "promote", "synchronous", "settings", "upstream", "standby_status",
+    "slots", "drop_slots", "retain_wal", "refresh_limit", "take_over", "checkpoint",
+    "checkpoint_now", "reconnect", "rejoin_source", "dead_man_arm", "dead_man_hold",
+    "dead_man_marker", "drop_logical_slots", "synchronize_slots",
+})  # fmt: skip
+"""The verbs that run psql on the host's own server."""
+_OF_ANY_CLUSTER = frozenset({"status", "reach", "rejoin_status", "relation_sizes", *DEAD_MAN})
 _REPORT_THE_CLOCK = frozenset({
     "settings", "upstream", "freeze", "wal_end", "slots_receive", "rejoin_status", "rejoin_start",
     *DEAD_MAN,

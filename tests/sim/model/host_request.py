@@ -65,6 +65,10 @@ class Act:
     method: str = ""
     request: str = ""
     again: bool = False
+    address: str = ""
+    """The server to probe, or "" for the host's own."""
+    seconds: float = 0.0
+    explains_silence: bool = False
     data: bytes = b""
     began: float = 0.0
     # Only the invariants read the remaining fields.
@@ -138,13 +142,16 @@ _ARGUMENTS: dict[str, tuple[str, Callable[[str], object]]] = {
     "method": ("method", str),
     "request": ("request", str),
     "again": ("again", bool),
+    "host": ("address", str),
+    "seconds": ("seconds", float),
+    "explain_silence": ("explains_silence", bool),
 }
 """For each argument of the host program, the field of `Act` that holds it and its parser."""
 
 _IGNORED = frozenset({
     "data_dir", "bin_dir", "forward", "role", "secret_logins", "secret_settings", "source_conninfo",
-    "copy_conninfo", "copy_from", "slot", "behind", "seconds", "fast_seconds", "hold", "limit",
-    "stall", "rate", "shutdown", "inherited",
+    "copy_conninfo", "copy_from", "slot", "behind", "fast_seconds", "hold", "limit",
+    "stall", "rate", "shutdown", "inherited", "port", "free_space", "explain_stall", "safeguards",
 })  # fmt: skip
 """The paths, logins and limits that make no difference to the model."""
 

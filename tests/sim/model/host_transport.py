@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Mapping
+from contextvars import ContextVar
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from failoverd.core.facts.cluster import HostFacts, Outcome
 from failoverd.core.facts.values import NodeName
+from failoverd.transport.budget import Lane
 from failoverd.transport.error_outcomes import Failure
-from failoverd.transport.host import Call, HostAnswer
+from failoverd.transport.host import Call, Host, HostAnswer
 from failoverd.transport.host_streams import Exchange
-from tests.sim.model.connections import CallResult, call
+from tests.sim.model.host_calls import CallResult, call
 from tests.sim.model.host_request import Act, Answer, parse_request
+from tests.sim.model.kernel import Owner
+from tests.sim.model.load import HostCall
 from tests.sim.model.running_effect import CURRENT_EFFECT
 
 if TYPE_CHECKING:
@@ -22,15 +26,42 @@ if TYPE_CHECKING:
 NODE_ARGUMENTS = {"data_dir": "/data", "bin_dir": "/bin"}
 NONCE = "0"
 
+_LANE: ContextVar[Lane | None] = ContextVar("lane", default=None)
 
-class SimulatedHost:
-    """Takes the place of transport.host.Host."""
 
-    def __init__(self, d: Daemon, name: NodeName) -> None:
-        self._d, self._name = d, name
+class SimulatedHost(Host):
+    """A host with the real lanes and budget, whose calls go to the simulated host program."""
 
-    def open_ahead(self, timeout_s: float) -> None:
-        """Do nothing, because a simulated call needs no shell."""
+    def __init__(self, d: Daemon, name: NodeName, process: Owner) -> None:
+        super().__init__(name, d.monotonic)
+        self._d, self._name, self._process = d, name, process
+        self._calls: list[HostCall] = []
+
+    async def call_in_turn(
+        self, verb: str, arguments: Mapping[str, str], *, lane: Lane = Lane.ROUTINE, **limits: Any
+    ) -> HostAnswer:
+        """Run the real method, and tell the invariants which lane its call is in."""
+        if self.budget.turns[lane].locked():
+            self._d.announce("waits for a turn", CURRENT_EFFECT.get())
+        token = _LANE.set(lane)
+        try:
+            return await super().call_in_turn(verb, arguments, lane=lane, **limits)
+        finally:
+            _LANE.reset(token)
+
+    @property
+    def _is_reachable(self) -> bool:
+        world = self._d.world
+        return world.both_ways(self._d.name, self._name) and world.hosts[self._name].runs
+
+    def _is_delivered(self) -> bool:
+        return self._is_reachable and not any(sent.is_lost and sent.lane for sent in self._calls)
+
+    async def _run(self, *_: object, **__: object) -> NoReturn:
+        raise NotImplementedError
+
+    def _why(self, error: Exception) -> Failure:
+        return Failure(Outcome.TIMED_OUT, Outcome.TIMED_OUT.words)
 
     async def call(
         self,
@@ -47,17 +78,25 @@ class SimulatedHost:
             d.announce("acts", act)
             d.announce("sends", (running, verb))
             d.announce("step", verb)
-        if data is None:
-            result = await d.loop.run(call(d.world, d.name, self._name, act, timeout_s))
-            output = _output(result.answer)
-        else:
-            result, output = await self._stream(act, data, timeout_s)
+        sent = HostCall(verb, self._process, _LANE.get(), is_action=running is not None)
+        self._calls.append(sent)
+        try:
+            if data is None:
+                result = await d.loop.run(call(d.world, self._name, act, timeout_s, sent))
+                output = _output(result.answer)
+            else:
+                result, output = await self._stream(act, data, timeout_s, sent)
+        finally:
+            self._calls.remove(sent)
+            sent.is_lost |= not self._is_reachable
         request, duration_s = Call(self._name, verb, arguments, NONCE), d.world.now - began
         if result.answer is None:
             return request.failed(Failure(result.outcome, result.outcome.words), duration_s)
         return request.answer(result.answer.status, output, duration_s)
 
-    async def _stream(self, act: Act, data: Exchange, timeout_s: float) -> tuple[CallResult, str]:
+    async def _stream(
+        self, act: Act, data: Exchange, timeout_s: float, sent: HostCall
+    ) -> tuple[CallResult, str]:
         """Run a verb that takes or returns data. It starts once all of its input has been sent."""
         d, stdin, stdout = self._d, _Input(), asyncio.StreamReader()
         stdout.feed_data(f"begin={NONCE}\n".encode())
@@ -66,9 +105,9 @@ class SimulatedHost:
             async with asyncio.timeout(timeout_s):
                 await stdin.has_ended.wait()
                 act = replace(act, data=stdin.data)
-                result = await d.loop.run(call(d.world, d.name, self._name, act, timeout_s))
-                if sent := result.answer and result.answer.data:
-                    stdout.feed_data(b"data=%d\n%s\n" % (len(sent), sent))
+                result = await d.loop.run(call(d.world, self._name, act, timeout_s, sent))
+                if reply := result.answer and result.answer.data:
+                    stdout.feed_data(b"data=%d\n%s\n" % (len(reply), reply))
                 stdout.feed_data(_output(result.answer).encode())
                 stdout.feed_eof()
                 return result, await exchange
@@ -115,7 +154,7 @@ _PRINTED_AS_THEY_ARE = (
     "boot_id", "user", "directory_identity", "system_identifier", "control_state",
     "control_timeline", "checkpoint_lsn", "postmaster_pid", "postmaster_started", "listener",
     "guard", "guard_epoch", "epoch", "dead_man", "start_gate", "start_requested",
-    "recorded_timeline", "oldest_wal", "other_manager",
+    "recorded_timeline", "oldest_wal", "other_manager", "last_error",
 )  # fmt: skip
 
 
@@ -129,5 +168,6 @@ def _fields_of(facts: HostFacts) -> dict[str, object]:
         "own_timeline": facts.wal_timeline,
         "own_history": " ".join(f"{timeline}:{end}" for timeline, end in facts.wal_history),
         "process": tuple(f"{pid} {state}" for pid, state in facts.processes),
+        "outdated": tuple(sorted(facts.outdated)),
         "missing": " ".join(sorted(facts.missing_safeguards or ())),
     }

@@ -8,10 +8,20 @@ from typing import TYPE_CHECKING
 from failoverd.core.facts.cluster import Cause, ClusterView, DaemonReport, NodeReport
 from failoverd.core.facts.values import Instant, NodeName
 from failoverd.core.state.events import Observed
-from failoverd.daemon.poll_schedule import PollBudget, PollSchedule, keeps_beat, next_look_at
+from failoverd.daemon.poll_schedule import (
+    PollBudget,
+    PollSchedule,
+    is_calm,
+    keeps_beat,
+    next_look_at,
+    poll_interval_s,
+)
+from failoverd.effects.context import Node
+from failoverd.probe.node import Attention, NodeProbe
 from tests.sim.model.connections import Session
 from tests.sim.model.kernel import Process, Steps
 from tests.sim.model.probes import ProbeState, round_of
+from tests.sim.model.real_probes import real_round
 from tests.sim.model.targets import TargetProbes
 
 if TYPE_CHECKING:
@@ -21,14 +31,25 @@ if TYPE_CHECKING:
 class Poller:
     """The polling state of one daemon process."""
 
-    def __init__(self, d: Daemon, looks: TargetProbes) -> None:
+    def __init__(self, d: Daemon, looks: TargetProbes, nodes: Mapping[NodeName, Node]) -> None:
         self.d = d
         self.looks = looks
         self.doubt = False
         self.reports: dict[NodeName, NodeReport] = {}
         self._hastened: Instant | None = None
         self._probes = {name: ProbeState() for name in d.world.hosts}
-        self._looked = {name: PollSchedule(PollBudget()) for name in d.world.hosts}
+        self._paces = {name: node.address.budget.pace for name, node in nodes.items()}
+        self._looked = {
+            name: PollSchedule(PollBudget(), self._paces[name], node.host.budget)
+            for name, node in nodes.items()
+        }
+        self.real_probes = {
+            name: NodeProbe(
+                name, node.address, node.host, node.arguments, d.monotonic, lambda: None
+            )
+            for name, node in nodes.items()
+            if d.world.has_real_probes
+        }
         self._hurried: dict[NodeName, Cause] = {}
         self._watchers: dict[NodeName, Process] = {}
         self._waiting: set[NodeName] = set()
@@ -54,7 +75,7 @@ class Poller:
             cause = self._hurried.pop(name, Cause.BEAT)
             primary = d.machine.memory.primary
             if world.now >= beat or not keeps_beat(cause, is_primary=name == primary):
-                beat = world.now + d.policy.interval_s
+                beat = world.now + self._interval_s(name)
             attention = self._looked[name].attention(
                 name,
                 Instant(d.monotonic()),
@@ -62,8 +83,9 @@ class Poller:
                 d.policy,
                 doubt=self.doubt,
                 primary_address=None if primary is None else (world.address(primary), 5432),
+                is_session_open=primary is not None and self._is_session_open(primary),
             )
-            report: NodeReport = yield from round_of(d, name, self._probes[name], attention, cause)
+            report: NodeReport = yield from self._round(name, attention, cause)
             before = d.machine.view.report(name)
             if (report.heard, report.host.look.ok) > (before.heard, before.host.look.ok):
                 self.looks.hasten()
@@ -76,6 +98,22 @@ class Poller:
                 self._waiting.add(name)
                 yield beat - world.now
                 self._waiting.discard(name)
+
+    def _round(self, name: NodeName, attention: Attention, cause: Cause) -> Steps:
+        if probe := self.real_probes.get(name):
+            return real_round(self.d, probe, self._probes[name], attention, cause)
+        return round_of(self.d, name, self._probes[name], attention, cause)
+
+    def _interval_s(self, name: NodeName) -> float:
+        d = self.d
+        if self.doubt or not is_calm(d.machine.state):
+            return d.policy.interval_s
+        return poll_interval_s(self._paces[name], Instant(d.monotonic()), d.machine, d.policy)
+
+    def _is_session_open(self, name: NodeName) -> bool:
+        if probe := self.real_probes.get(name):
+            return probe.held is not None
+        return self.d.machine.view.report(name).held.ok
 
     def _view(self, report: NodeReport) -> ClusterView:
         ours = all(r.our_fault for r in self.reports.values())

@@ -15,6 +15,8 @@ from failoverd.core.facts.safeguards import Safeguard
 from failoverd.core.facts.values import Lsn, NodeName
 
 if TYPE_CHECKING:
+    from tests.sim.model.backends import Backend
+    from tests.sim.model.load import HostCall
     from tests.sim.model.older_switch import OlderSwitch
     from tests.sim.model.rejoin_verbs import RejoinState
     from tests.sim.model.shutdown import Shutdown
@@ -164,6 +166,9 @@ class Server:
     """The flush position that each connected standby has reported."""
     waiting: list[Waiting] = field(default_factory=list[Waiting])
     slots_full: bool = False
+    locked_life: int | None = None
+    """The run of the server in which pg_authid is locked. Logins wait, and sessions commit."""
+    committed_at: float = 0.0
     role_broken: bool = False
     privileges_revoked: bool = False
     """Whether the daemon's role may only read, so that changes must go through the host."""
@@ -193,7 +198,15 @@ class Server:
 
     def lets_in(self, now: float) -> bool:
         """Return whether the server accepts new sessions, which the host program needs."""
-        return self.serving(now) and not (self.postmaster_stopped or self.awaits_sessions)
+        return self.serving(now) and not (self.logins_hang or self.awaits_sessions)
+
+    @property
+    def is_catalog_locked(self) -> bool:
+        return self.locked_life == self.life
+
+    @property
+    def logins_hang(self) -> bool:
+        return self.stopped or self.postmaster_stopped or self.locked_life == self.life
 
     @property
     def awaits_sessions(self) -> bool:
@@ -244,6 +257,12 @@ class Host:
     last_error: str = ""
     answers_lost: int = 0
     slow_acts: float = 0.0
+    cpu_share: float = 1.0
+    """The part of a core that is left for failoverd's work. With a whole one, work is instant."""
+    busy_processes: int = 0
+    backends: list[Backend] = field(default_factory=list)
+    """The sessions and logins of failoverd on its server. Some may have ended."""
+    calls: list[HostCall] = field(default_factory=list)
     agent: str = ""
     """The kind of fence agent: honest, slow, late, lying or broken. Empty if there is none.
 

@@ -119,16 +119,17 @@ def look_by_sql(
 
     held = seen(held_outcome(world, place, name, probe.session))
     if not (attention.fresh or attention.in_doubt) and probe.last_fresh.ok and held.ok:
-        return held, probe.last_fresh, _server(world, name, began, probe)
+        return held, probe.last_fresh, facts_of_server(world, name, began, probe)
     fresh = seen(connect_outcome(world, place, name))
     if fresh.ok and not held.ok:
         probe.session, probe.session_since = Session(world.server(name).life), began
         held = fresh
     probe.last_fresh = fresh
-    return held, fresh, _server(world, name, began, probe) if held.ok or fresh.ok else None
+    is_heard = held.ok or fresh.ok
+    return held, fresh, facts_of_server(world, name, began, probe) if is_heard else None
 
 
-def _server(world: World, name: NodeName, began: float, probe: ProbeState) -> ServerFacts:
+def facts_of_server(world: World, name: NodeName, began: float, probe: ProbeState) -> ServerFacts:
     server = world.server(name)
     receiver = None
     if server.recovery and server.stream is not None:
@@ -232,7 +233,7 @@ def look_at_host(daemon: Daemon, name: NodeName, *, local_socket: bool) -> HostR
 
 def _reach(daemon: Daemon, name: NodeName, attention: Attention) -> Look:
     primary = daemon.machine.memory.primary
-    if attention.is_primary or not attention.in_doubt or primary is None:
+    if attention.is_primary or attention.primary_address is None or primary is None:
         return NOT_TRIED
     world, began = daemon.world, daemon.monotonic()
     host = world.hosts[name]

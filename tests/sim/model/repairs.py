@@ -26,6 +26,7 @@ def end_all_faults(world: World, daemons: list[Daemon], unattended: bool) -> Non
         host.late_answers_s = host.start_stalls_s = 0.0
         host.agent = "honest" if host.agent in ("slow", "late", "broken", "lying") else host.agent
         server = host.server
+        host.cpu_share, server.locked_life = 1.0, None
         server.stopped = server.postmaster_stopped = server.slots_full = False
         server.role_broken = server.replay_paused = server.receiver_stalled = server.orphan = False
         if not host.up:

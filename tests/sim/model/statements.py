@@ -31,9 +31,13 @@ from failoverd.effects import (
     salvage_slots,
     wal_consumers,
 )
+from failoverd.host_program import status_query
+from failoverd.probe import last_login, write_check
+from failoverd.probe import server as server_probe
 from tests.sim.model import logical_slots
 from tests.sim.model.kernel import Steps
 from tests.sim.model.postgres import PORT, RECORD_BYTES, Host, Server, lsn
+from tests.sim.model.probes import ProbeState, facts_of_server
 from tests.sim.model.running_effect import RunningEffect
 from tests.sim.model.select_list import compile_select
 from tests.sim.model.standby_verbs import request_promotion, set_synchronous
@@ -160,6 +164,34 @@ def _write_and_wait(q: Query) -> Steps:
     return wait()
 
 
+def _status(q: Query) -> Row:
+    return {
+        "facts": facts_of_server(q.world, q.host.name, 0.0, ProbeState()),
+        "inserted_lsn": len(q.server.wal),
+        "replayed_lsn": q.server.received,
+        "settings_loaded": "",
+        "other_sessions": 0,
+    }
+
+
+def _read_catalogs(q: Query) -> Row:
+    if q.server.is_catalog_locked:
+        raise asyncpg.LockNotAvailableError("canceling statement due to lock timeout")
+    return {"rollbacks": 0}
+
+
+def _lock_wait(q: Query) -> Row | None:
+    if not (q.server.is_catalog_locked and any(b.is_waiting for b in q.host.backends)):
+        return None
+    return {"pid": 1, "statement": "vacuum full pg_authid", "is_idle": False}
+
+
+def _write_check(q: Query) -> None:
+    _check_writable(q)
+    q.world.commit(q.server, "check local")
+    q.world.release(q.server)
+
+
 def _alter_system(q: Query) -> None:
     q.server.unloaded_sync = q.literal
 
@@ -254,6 +286,15 @@ STATEMENTS: dict[str, Simulate] = {
     retain_wal.RETAINED: lambda q: {"start": None},
     retain_wal.UNARCHIVED: lambda q: {"oldest": None},
     retain_wal.KEPT_FOR_ARCHIVER: lambda q: {"replayed": None},
+    # Only the real probes send these.
+    status_query.STATUS: _status,
+    status_query.CATALOGS: _read_catalogs,
+    status_query.LOCK_WAIT: _lock_wait,
+    server_probe.COLLATIONS: lambda q: None,
+    last_login.IS_LOGGED: lambda q: None,
+    write_check.WRITE_ACTIVITY: lambda q: {"transactions": len(q.server.wal), "may_fail": False},
+    write_check.WRITE_CHECK: _write_check,
+    "rollback": lambda q: None,
 }
 
 COMMANDS: dict[str, Simulate] = {

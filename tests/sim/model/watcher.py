@@ -19,6 +19,7 @@ from failoverd.core.facts.dead_man import (
 )
 from failoverd.core.facts.reserved_names import FROZEN_SLOT
 from failoverd.core.facts.values import NodeName
+from tests.sim.model.backends import leave_watcher_login
 from tests.sim.model.kernel import Join, Owner, Process, Steps
 from tests.sim.model.postgres import Host, Lease
 from tests.sim.model.world import World
@@ -63,6 +64,7 @@ def ask(world: World, host: Host, name: NodeName) -> Steps:
     """Return the peer's WAL position on the recorded timeline if it vouches, and otherwise None."""
     began = world.now
     yield world.delay(host.name, name)
+    leave_watcher_login(world, host, name, host.watcher.most_logins if host.watcher else 1)
     if host.record is None or not vouches(world, host, name):
         return None
     peer = world.server(name)
@@ -133,6 +135,12 @@ class Watcher:
         if self.has_killed:
             return FIRED
         return {"none": "", "released": "disarmed"}.get(self.phase, "armed")
+
+    @property
+    def most_logins(self) -> int:
+        """How many of its logins may wait on one peer."""
+        is_ending = self.phase == "armed" and self.deadline - self.world.now <= OVERSLEPT_GRACE_S
+        return 2 if is_ending or self._is_suspended else 1
 
     # The process.
 

@@ -69,6 +69,7 @@ class World:
     relaxed_for_good: bool = False
     """Whether an operator has relaxed `strict` for longer than the rest of the run."""
     promotes_in: float | None = None
+    has_real_probes: bool = False
     view_changes: dict[int, frozenset[str]] = field(default_factory=dict[int, frozenset[str]])
     """For each commit that creates or drops a watcher's view, the views that exist after it."""
     erased: set[int] = field(default_factory=set[int])
@@ -369,7 +370,7 @@ class World:
             and self.both_ways(name, server.name)
             and self.hosts[name].runs
             and upstream.serving(self.now)
-            and not upstream.postmaster_stopped
+            and not upstream.logins_hang
             and upstream.system == server.system
             and server.replayed >= len(server.wal)
             and upstream.descends(server.timeline, len(server.wal))
@@ -474,6 +475,7 @@ class World:
         """Write a commit to the WAL without acknowledging it yet, and return its number."""
         self.commits += 1
         server.wal.append(self.commits)
+        server.committed_at = self.now
         server.replayed = len(server.wal)
         server.waiting.append(Waiting(self.commits, len(server.wal), client))
         for other in self.servers():
