@@ -71,6 +71,9 @@ class HostExit(enum.IntEnum):
 LATE_S = 20.0
 """How long a call in a lane may go on after its caller has given up. The host then kills it."""
 
+KILLED_WITHIN_S = 2.0
+"""How long after that the host may still run the call, because its own limit is rounded up."""
+
 TURN_S = 30.0
 """How long routine work waits for its turn, in addition to its timeout."""
 
@@ -195,7 +198,10 @@ class Host(abc.ABC):
 
     def _end_turn(self, lane: Lane, verb: str, task: asyncio.Task[HostAnswer]) -> None:
         del self._in_lane[lane]
-        self.budget.turns[lane].release()
+        if _may_still_run(task):
+            asyncio.get_running_loop().call_later(KILLED_WITHIN_S, self.budget.turns[lane].release)
+        else:
+            self.budget.turns[lane].release()
         is_late = lane in self.budget.overdue
         self.budget.overdue.discard(lane)
         if task.cancelled() or task.exception() or task.result().outcome is not Outcome.OK:
@@ -275,6 +281,14 @@ class Host(abc.ABC):
             for task in running:
                 task.cancel()
             await asyncio.wait(running)
+
+
+def _may_still_run(task: asyncio.Task[HostAnswer]) -> bool:
+    """Return whether a call in a lane has used up its time without the host having ended it."""
+    if task.cancelled() or task.exception():
+        return False
+    answer = task.result()
+    return answer.timed_out and answer.exit_status is None and answer.run.duration_s >= LATE_S
 
 
 @dataclass(frozen=True, slots=True)
