@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from failoverd.core.facts.values import NodeName
 from failoverd.transport.wire import LOST_AFTER_S
@@ -31,7 +33,6 @@ class Socket:
     def close(self) -> None:
         if self.backend is not None:
             self.backend.is_open = False
-            self.backend.is_forgotten |= not self.is_reachable
 
     def get_extra_info(self, name: str) -> None:
         """Report that there is no TLS and no real socket."""
@@ -59,11 +60,12 @@ class SimulatedWire:
         if socket is None or not self.is_delivered:
             return False
         self._socket = None
-        socket.world.kernel.spawn(_await_close(socket, on_end), socket.client)
+        notify = partial(asyncio.get_running_loop().call_soon, on_end)
+        socket.world.kernel.spawn(_await_close(socket, notify), socket.client)
         return True
 
 
-def _await_close(socket: Socket, on_end: Callable[[bool], None]) -> Steps:
+def _await_close(socket: Socket, on_end: Callable[[bool], object]) -> Steps:
     world, backend, heard_at = socket.world, socket.backend, socket.world.now
     assert backend is not None
     has_worked = backend.is_waiting
@@ -71,7 +73,7 @@ def _await_close(socket: Socket, on_end: Callable[[bool], None]) -> Steps:
         if socket.is_reachable:
             heard_at = world.now
         elif world.now - heard_at >= LOST_AFTER_S:
-            has_worked, backend.is_forgotten = False, True
+            has_worked = False
             break
         yield RESUME_S
     on_end(has_worked and backend.has_server)
