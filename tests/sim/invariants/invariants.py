@@ -297,7 +297,9 @@ class Invariants:
         by_policy = Choice.FAILOVER in (d.policy.on_half_hung, d.policy.on_unwritable)
         heard = act.began - self.beliefs.unheard_at.get(key, 0.0) > 5.0
         silent = self.visibility.silent_at.get(key, 0.0)
-        if heard and not by_policy and act.began - silent < 0.2:
+        # Logins that wait for a lock are no partition, and an operator may replace such a primary.
+        is_ordered_for_lock = server.is_catalog_locked and not act.automatic
+        if heard and not (by_policy or is_ordered_for_lock) and act.began - silent < 0.2:
             self.fail(f"{d.name} stops {server.name}, which a standby has heard all the time")
         if not act.automatic:
             return
