@@ -23,7 +23,14 @@ from time import monotonic, perf_counter
 from tests.explore.explorer import explore
 from tests.explore.rules import invariants
 from tests.explore.scenarios import SCENARIOS
-from tests.sim.model.plan import KEEPER_SEEDS, RECOVERY_SEEDS, SHUTDOWN_SEEDS, SITE_SEEDS, Plan
+from tests.sim.model.plan import (
+    KEEPER_SEEDS,
+    OVERLOAD_SEEDS,
+    RECOVERY_SEEDS,
+    SHUTDOWN_SEEDS,
+    SITE_SEEDS,
+    Plan,
+)
 from tests.sim.scenarios.catalog import scenarios
 from tests.sim.simulation import Outcome, run_plan, runs_of
 from tests.sim.timeline import format_run, kind_of, shrink
@@ -162,6 +169,7 @@ def seeds_of(number: int) -> tuple[int, ...]:
         (KEEPER_SEEDS, 5),
         (SITE_SEEDS, 5),
         (SHUTDOWN_SEEDS, 25),
+        (OVERLOAD_SEEDS, 10),
     )
     return tuple(first + number // period for first, period in periods if number % period == 0)
 

@@ -17,6 +17,7 @@ from tests.sim.ending.host_loss import lose_host, with_host_losses
 from tests.sim.ending.oracle import Oracle
 from tests.sim.ending.ways_out import WaysOut
 from tests.sim.faults.catalog import Stage, inject, inject_at_step, over_at
+from tests.sim.invariants.budget import BudgetChecks
 from tests.sim.invariants.effects import EffectChecks
 from tests.sim.invariants.invariants import Invariants
 from tests.sim.invariants.liveness import BOUND_S, Liveness
@@ -64,6 +65,7 @@ class Simulation:
             for name, a in zip(names, plan.agents, strict=True)
         }
         self.world = World(self.kernel, rng, hosts, promotes_in=plan.promotes_in)
+        self.world.has_real_probes = plan.has_real_probes
         self._install(hosts)
         self.world.targets = {name: Target(name, names[0]) for name in plan.policy.targets}
         self._begin(hosts)
@@ -79,6 +81,7 @@ class Simulation:
         self.invariants = Invariants(self.world, self.daemons, metrics=plan.seed % 10 == 0)
         EffectChecks(self.world, self.invariants.fail)
         RestoreChecks(self.world, self.invariants.fail)
+        self.budget = BudgetChecks(self.world, self.invariants.fail)
         for n in range(plan.daemons):
             self.kernel.at(0.3 * n, self._begin_daemon, n)
         self.stage = stage = Stage(self.world, self.daemons)
@@ -159,6 +162,8 @@ class Simulation:
             why = "" if due.entry is None else due.entry.sentence
             moved = f"{name_of(due.before.state)} -> {name_of(due.after.state)}"
             self.world.log(d.name, f"{moved}: {why[:160]}")
+        if isinstance(due, StepDone):
+            self.budget.check_overloaded_primary(d, due)
         self.invariants.daemon(d, due)
 
     def _in_time(self) -> None:

@@ -20,6 +20,7 @@ from tests.sim.faults.keepers import KEEPERS, LOST_WAL
 from tests.sim.faults.leases import LEASES
 from tests.sim.faults.links import LINKS
 from tests.sim.faults.operators import MANUAL_CHANGES, ORDERS, OTHERS, SCRIPTED_ONLY
+from tests.sim.faults.overload import OVERLOADS
 from tests.sim.faults.restores import BACKUP_RESTORES
 from tests.sim.faults.safeguards import SAFEGUARDS
 from tests.sim.faults.shutdowns import SCRIPTED_SHUTDOWNS, SHUTDOWNS
@@ -36,7 +37,7 @@ HANDLERS: dict[str, Injector] = {
     **LEASES, **FOLLOWERS, **SCRIPTED_STOPS,
     **STORAGE, **BOOTS, **SCRIPTED_BOOTS, **WATCHERS, **RESTORES, **KEEPERS, **LOST_WAL,
     **SITES, **IMAGES, **BACKUP_RESTORES, **SAFEGUARDS, **SURPRISES, **SHUTDOWNS,
-    **SCRIPTED_SHUTDOWNS, **UPKEEP,
+    **SCRIPTED_SHUTDOWNS, **UPKEEP, **OVERLOADS,
 }  # fmt: skip
 TROUBLE_BEGINS, TROUBLE_ENDS = 4.0, 40.0
 DEADLY = (
@@ -231,6 +232,22 @@ def draw_shutdowns(rng: random.Random, others: tuple[Fault, ...]) -> tuple[Fault
     return tuple(sorted((f for f in faults if f.at + f.lasts < 54.0), key=lambda f: f.at))
 
 
+BESIDE_OVERLOADS = (*OVERLOADS, "crash", "hang", "disk stalls", "half hang", "power loss",
+                    "daemon dies", "ssh broken", "cut from standbys", "order")  # fmt: skip
+
+
+def draw_overloads(rng: random.Random) -> tuple[Fault, ...]:
+    """Draw a long overload, mostly of the primary, and up to two faults in the middle of it."""
+    at, lasts = rng.uniform(7.0, 11.0), rng.choice((6.0, 16.0, 32.0)) * rng.uniform(0.8, 1.2)
+    whom = rng.choice(("writer", _whom(rng)))
+    faults = [Fault(at, rng.choice(tuple(OVERLOADS)), whom, lasts, rng.randrange(60))]
+    for _ in range(rng.choice((0, 1, 1, 2))):
+        kind, when = rng.choice(BESIDE_OVERLOADS), at + rng.uniform(-2.0, lasts)
+        whom = rng.choice(("failover", "switchover", "pause")) if kind == "order" else _whom(rng)
+        faults.append(Fault(when, kind, whom, _duration(rng), rng.randrange(60)))
+    return tuple(sorted((f for f in faults if f.at + f.lasts < 57.0), key=lambda f: f.at))
+
+
 def over_at(faults: tuple[Fault, ...], latest: float = TROUBLE_ENDS) -> float:
     """Return when the fault period ends: a few seconds after the last fault does."""
     ends = [f.at + f.lasts for f in faults]
@@ -309,6 +326,7 @@ __all__ = [
     "draw_keeper_faults",
     "draw_lease_faults",
     "draw_outages",
+    "draw_overloads",
     "draw_shutdowns",
     "draw_site_faults",
     "draw_watcher_faults",

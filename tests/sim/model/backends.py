@@ -37,8 +37,7 @@ class Backend:
     client: Owner
     is_open: bool = True
     """Whether the client still has its end of the connection."""
-    is_forgotten: bool = False
-    """Whether a network fault has hidden from the client that the backend still waits."""
+    has_logged_in: bool = False
     request: Process | None = None
 
     @property

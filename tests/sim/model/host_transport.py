@@ -41,8 +41,8 @@ class SimulatedHost(Host):
         self, verb: str, arguments: Mapping[str, str], *, lane: Lane = Lane.ROUTINE, **limits: Any
     ) -> HostAnswer:
         """Run the real method, and tell the invariants which lane its call is in."""
-        if self.budget.turns[lane].locked():
-            self._d.announce("waits for a turn", CURRENT_EFFECT.get())
+        if running := CURRENT_EFFECT.get():  # Whoever takes a turn may have to wait for it.
+            self._d.announce("waits for a turn", running)
         token = _LANE.set(lane)
         try:
             return await super().call_in_turn(verb, arguments, lane=lane, **limits)

@@ -27,6 +27,7 @@ from tests.sim.faults.catalog import (
     draw_keeper_faults,
     draw_lease_faults,
     draw_outages,
+    draw_overloads,
     draw_shutdowns,
     draw_site_faults,
     draw_watcher_faults,
@@ -99,6 +100,8 @@ class Plan:
     handovers: int | None = None
     """How many of the failovers must be switchovers at a shutdown, or None if it is not certain."""
     losses: tuple[HostLoss, ...] = ()
+    has_real_probes: bool = False
+    """Whether the leader polls with failoverd/probe itself, instead of with a model of it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,6 +133,8 @@ SITE_SEEDS = 3_000_000
 """Seeds from this one on put the nodes of a cluster from `failoverd setup` into sites."""
 SHUTDOWN_SEEDS = 4_000_000
 """Seeds from this one on shut hosts of a cluster from `failoverd setup` down in order."""
+OVERLOAD_SEEDS = 5_000_000
+"""Seeds from this one on lock catalogs and slow hosts down, and use the real probes."""
 
 
 def setup_policy(names: tuple[NodeName, ...]) -> Policy:
@@ -150,6 +155,8 @@ def setup_policy(names: tuple[NodeName, ...]) -> Policy:
 
 def plan_of(seed: int) -> Plan:
     plan = _basic_plan(seed)
+    if seed >= OVERLOAD_SEEDS:
+        return _with_overloads(plan, random.Random(seed * 47 + 31))
     if seed >= SHUTDOWN_SEEDS:
         return _with_shutdowns(plan, random.Random(seed * 43 + 29))
     if seed >= SITE_SEEDS:
@@ -185,6 +192,18 @@ def _with_sites(plan: Plan, rng: random.Random) -> Plan:
         plan.seed, draw_site_faults(rng, plan.faults), policy, None, ("",) * len(sites), 1,
         rebuilds=False, foreign=False, rate_s=0.25, gates=("attached",) * len(sites),
         trouble_ends=60.0,
+    )  # fmt: skip
+
+
+def _with_overloads(plan: Plan, rng: random.Random) -> Plan:
+    names = NAMES[: rng.choice((2, 3, 3))]
+    policy = replace(setup_policy(names), synchronous_managed=rng.random() < 0.25)
+    if rng.random() < 0.3:
+        policy = replace(policy, dead_man=None, max_unseen_writes_s=None)
+    return Plan(
+        plan.seed, draw_overloads(rng), policy, None, ("",) * len(names), 1,
+        rebuilds=False, foreign=False, rate_s=0.25, gates=("attached",) * len(names),
+        trouble_ends=60.0, has_real_probes=True,
     )  # fmt: skip
 
 

@@ -77,6 +77,8 @@ async def open_connection(
         shutdown = world.hosts[name].shutdown
         if shutdown is not None and not error and address.application_name == HANDOVER_SESSION:
             shutdown.note_start_of_handover()
+        if socket.backend is not None:
+            socket.backend.has_logged_in = not error
         return error or Connection(d, name, Session(world.server(name).life), socket)
 
     connection = None

@@ -21,6 +21,7 @@ from tests.sim.scenarios.images import image_scenarios
 from tests.sim.scenarios.keeper import keeper_scenarios
 from tests.sim.scenarios.leases import lease_scenarios
 from tests.sim.scenarios.logical_slots import slot_scenarios
+from tests.sim.scenarios.overload import overload_scenarios
 from tests.sim.scenarios.primary_lease import primary_lease_scenarios
 from tests.sim.scenarios.rebuilds import ladder_scenarios, rebuild_scenarios
 from tests.sim.scenarios.restores import restore_scenarios
@@ -94,6 +95,7 @@ def scenarios(every: int = 1) -> Iterator[tuple[str, Plan]]:
     yield from ladder_scenarios(plan, 3 * every)
     yield from rolling_restart_scenarios(plan, 3 * every)
     yield from slot_scenarios(plan, 11 * every)
+    yield from overload_scenarios(plan)
 
 
 def _plain() -> Iterator[tuple[str, Plan]]:
