@@ -8,6 +8,7 @@ counts as undetected.
 from __future__ import annotations
 
 from tests.sim.mutations.defect import Mutation
+from tests.sim.mutations.defects_in_budget import BUDGET
 from tests.sim.mutations.defects_in_dead_man_and_targets import DEAD_MAN, LEASES, TARGETS
 from tests.sim.mutations.defects_in_decisions import DECISION, ELECTION, PROOF
 from tests.sim.mutations.defects_in_diagnosis import DIAGNOSIS, EVIDENCE, MEMORY
@@ -24,5 +25,5 @@ from tests.sim.mutations.defects_in_scripts import FENCING_SCRIPTS, WATCHER
 MUTATIONS: tuple[Mutation, ...] = (
     *DECISION, *PROOF, *ELECTION, *MEMORY, *DIAGNOSIS, *EVIDENCE, *STEP, *MACHINE, *SITUATION,
     *OTHERS, *DEAD_MAN, *TARGETS, *LEASES, *RECOVERY, *PRIMARY_LEASE, *RECEIVERS, *EFFECTS,
-    *RESTORES, *HOST_SHUTDOWNS, *FENCING_SCRIPTS, *WATCHER,
+    *RESTORES, *HOST_SHUTDOWNS, *BUDGET, *FENCING_SCRIPTS, *WATCHER,
 )  # fmt: skip
