@@ -55,7 +55,8 @@ class BudgetChecks:
             return
         of_daemons = [b for b in backends if b.program == DAEMON]
         kept = Counter(id(b.client) for b in of_daemons if _is_kept_session(b))
-        healthy = sum(min(count, 1 + (host.lease is not None)) for count in kept.values())
+        was_armed = host.watcher is not None and host.watcher.lease is not None
+        healthy = sum(min(count, 1 + was_armed) for count in kept.values())
         # A daemon that was restarted counts as a further one, because it cannot know its leftovers.
         further_daemons = max(0, len({id(b.client) for b in of_daemons}) - 1)
         most = MOST_SESSIONS + PER_FURTHER_DAEMON * further_daemons
@@ -117,4 +118,4 @@ class BudgetChecks:
 
 def _is_kept_session(backend: Backend) -> bool:
     """Return whether this is a session for polls or renewals, which a healthy server has too."""
-    return backend.purpose is Purpose.PROBE and backend.has_client and backend.has_logged_in
+    return backend.purpose is Purpose.PROBE and backend.client.alive and backend.has_logged_in
