@@ -30,6 +30,7 @@ from failoverd.core.failover.acceptable_loss import judge_departure, judge_loss
 from failoverd.core.failover.election_terms import ElectionTerms
 from failoverd.core.failover.eligibility import (
     eligible_position,
+    logins_locked,
     postmaster_suspended,
     why_ineligible,
 )
@@ -136,8 +137,13 @@ def _sort_standbys(
         suspended = postmaster_suspended(report) if trial else None
         salvaged = curable or is_only_standby or report.name == terms.salvaged
         divergence = terms.divergences.get(report.name)
-        position = suspended or eligible_position(
-            report, memory, terms.frozen, salvaged=salvaged, divergence=divergence
+        locked = logins_locked(report) if trial else None
+        position = (
+            suspended
+            or locked
+            or eligible_position(
+                report, memory, terms.frozen, salvaged=salvaged, divergence=divergence
+            )
         )
         if isinstance(position, Lsn):
             positions[report.name] = position

@@ -74,6 +74,14 @@ def postmaster_suspended(report: NodeReport) -> str | None:
     return "is suspended (SIGSTOP) and cannot be promoted until it resumes"
 
 
+def logins_locked(report: NodeReport) -> str | None:
+    """Return a message that rules out a standby whose logins wait for a lock, or else None.
+
+    Such a standby answers on an open session, but a freeze needs a new one.
+    """
+    return "accepts no new sessions, which wait for a lock" if report.logins_wait else None
+
+
 def why_ineligible(server: ServerFacts, memory: Memory) -> str | None:
     if not server.in_recovery:
         return "is not a standby: it accepts writes"
