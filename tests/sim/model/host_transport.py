@@ -55,7 +55,7 @@ class SimulatedHost(Host):
         return world.both_ways(self._d.name, self._name) and world.hosts[self._name].runs
 
     def _is_delivered(self) -> bool:
-        return self._is_reachable and not any(sent.is_lost and sent.lane for sent in self._calls)
+        return self._is_reachable and any(not sent.is_lost for sent in self._calls)
 
     async def _run(self, *_: object, **__: object) -> NoReturn:
         raise NotImplementedError
