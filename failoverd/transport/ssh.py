@@ -304,7 +304,9 @@ class SshHost(Host):
         a refused session has not started anything.
         """
         errors = asyncssh.STDOUT if with_errors else asyncssh.DEVNULL
-        async with self._sessions:
+        # The lanes bound their own calls, which linger and must leave the sessions to actions.
+        is_in_lane = asyncio.current_task() in self._in_lane.values()
+        async with contextlib.nullcontext() if is_in_lane else self._sessions:
             while True:
                 async with self._connected() as line:
                     try:

@@ -26,6 +26,7 @@ from failoverd.core.facts.values import NodeName
 from failoverd.demo import postgres
 from failoverd.transport import ssh
 from failoverd.transport.addresses import ResolvingLoop
+from failoverd.transport.budget import Lane
 from failoverd.transport.host import Priority
 from failoverd.transport.host_streams import read_stream
 from failoverd.transport.ssh import SshAddress, SshHost
@@ -656,6 +657,24 @@ async def test_timeout_of_one_call_does_not_abort_other_calls(sshd, keys, connec
     answer = await long
     assert (answer.outcome, answer.field("answer")) == (Outcome.OK, "no_response")
     os.kill(pid_in(keys.directory / "pid"), signal.SIGKILL)
+
+
+@needs_sshd
+async def test_action_does_not_wait_for_the_calls_in_lanes(sshd, keys, connect):
+    host, file = connect(keys.address(sshd.port)), keys.directory / "pids"
+    arguments = {**data_directory(keys.directory), "host": "127.0.0.1", "seconds": "20"}
+    file.touch()
+    (keys.directory / "bin/pg_isready").write_text(HANG.format(file=f">{file}"))
+    calls = asyncio.gather(*(
+        host.call_in_turn("reach", {**arguments, "port": str(port)}, timeout_s=20, lane=lane)
+        for port, lane in enumerate(Lane, 5440)
+    ))  # fmt: skip
+    await until(lambda: len(file.read_text().split()) == len(Lane), "every lane is in use")
+    answer = await host.call("reach", REACH, timeout_s=5)
+    for pid in file.read_text().split():
+        os.kill(int(pid), signal.SIGKILL)
+    await calls
+    assert answer.outcome is Outcome.OK
 
 
 async def test_port_that_accepts_but_never_responds_times_out(keys, connect):
