@@ -156,8 +156,10 @@ class DeadManRenewal:
         session = await self._open_session(node) if arming.lease else None
         if session is None:
             return
-        asked_at = clock.boottime()
+        asked_at, began_at = clock.boottime(), clock.monotonic()
         has_answered, report = await lease_session.read_watcher(session, RENEW_LIMIT_S)
+        if not has_answered and self._is_only_session_stuck(node, began_at):
+            self._close_session()
         if report is not None:
             self._watcher_seen_at = clock.boottime()
             self._note_pace(node, self._watcher_seen_at - asked_at)
@@ -173,6 +175,15 @@ class DeadManRenewal:
             self._note_acknowledged(arming, asked_at)
         else:  # It runs, but the last renewals have not reached it.
             self.renewals, self._failed_at = replace(self.renewals, unwatched_since=None), None
+
+    def _is_only_session_stuck(self, node: Node, since: Instant) -> bool:
+        """Return whether the server has answered a poll since then, so a new session may work.
+
+        The old one stays on the server, so none is replaced while an earlier one is still there.
+        """
+        held, budget = self._watched.machine.view.report(node.name).held, node.address.budget
+        is_prompt = not (budget.is_stalled or budget.pace.is_lagging(clock.monotonic()))
+        return is_prompt and held.ok and held.began_at > since
 
     def _note_pace(self, node: Node, took_s: float) -> None:
         self._quickest_s = min(self._quickest_s, took_s)

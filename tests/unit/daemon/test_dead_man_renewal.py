@@ -166,6 +166,29 @@ each_switch = pytest.mark.parametrize(
 )
 
 
+class StuckSession(ScriptedSession):
+    """A session whose backend never answers, although the host acknowledges each request."""
+
+    async def again(self, _statement, *, timeout_s):
+        await asyncio.sleep(timeout_s)
+        return SqlAnswer(look(Outcome.TIMED_OUT, virtual_now()))
+
+
+@pytest.mark.parametrize(("polled", "is_replaced"), [(primary(), True), (gone(), False)])
+def test_stuck_session_is_replaced_only_if_the_polls_are_answered(
+    renewer, monkeypatch, polled, is_replaced
+):
+    sessions = iter([StuckSession(), renewer.sql])
+
+    async def connect(*_, **__):
+        return None, next(sessions)
+
+    monkeypatch.setattr(dead_man_renewal, "connect", connect)
+    renewer.polled, renewer.ssh.silent_after_s = polled, 0.0
+    renewer.run(leased_cluster())
+    assert bool(renewer.sql.renewals) == is_replaced
+
+
 def test_lease_is_renewed_over_sql_every_second_without_ssh(renewer):
     renewals = renewer.run(leased_cluster())
     assert (len(renewer.sql.renewals), len(renewer.ssh.renewals[1:])) == (7, 0)
