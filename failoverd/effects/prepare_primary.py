@@ -8,6 +8,7 @@ rewind required"). Source: PostgreSQL documentation, "pg_rewind".
 from __future__ import annotations
 
 import base64
+from dataclasses import replace
 
 from failoverd.core.diagnosis.consumer_slots import consumer_slots, slots_to_inherit
 from failoverd.core.facts.cluster import Outcome
@@ -21,6 +22,7 @@ from failoverd.effects.context import NOT_LEADING, EffectContext
 from failoverd.effects.own_primary import IDENTIFIER
 from failoverd.effects.unused_slots import drop_unused_slots
 from failoverd.text import size, sql_literal
+from failoverd.transport.budget import ServerBudget
 from failoverd.transport.postgres import SqlSession, connect
 
 CHECKPOINT = "checkpoint"
@@ -253,7 +255,9 @@ async def _checkpoint(attempt: Attempt) -> str:
     """Run a checkpoint by SQL if our role may (pg_checkpoint, PostgreSQL 15), else on the host."""
     context, node, runs = attempt.context, attempt.node, attempt.runs
     # Use a separate session, because the checkpoint would block polling in a shared one.
-    opened, session = await connect(node.address, context.monotonic, context.poll_timeout_s)
+    # It is meant to outlast its timeout, so the server's budget must not take it for a stall.
+    address = replace(node.address, budget=ServerBudget())
+    opened, session = await connect(address, context.monotonic, context.poll_timeout_s)
     if session is None:
         runs.add_sql(node.name, "connect", opened)
         raise attempt.not_done(f"could not connect to run a checkpoint ({opened.outcome.words})")

@@ -26,12 +26,14 @@ from failoverd.core.state.results import (
 )
 from failoverd.demo import postgres
 from failoverd.demo.postgres import Server
+from failoverd.effects import prepare_primary
 from failoverd.effects.attempt import Attempt
 from failoverd.effects.credentials import try_credentials
 from failoverd.effects.freeze import SETTINGS, _saved
 from failoverd.effects.perform import perform
 from failoverd.effects.repoint import missing_wal
 from failoverd.probe.server import STATUS
+from failoverd.survey.probes import connect_for_check
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
 
@@ -301,6 +303,17 @@ async def test_new_primary_limits_slot_wal_size_only_if_no_limit_is_set(failed_o
     postgres.sql(failed_over.pg2, "select pg_reload_conf();")
     await perform(PreparePrimary(PG2, EPOCH, ()), effect_context(failed_over.pg2, failed_over.pg1))
     assert postgres.sql(failed_over.pg2, limit).startswith("-1|")
+
+
+async def test_long_checkpoint_does_not_keep_checks_from_logging_in(failed_over, monkeypatch):
+    monkeypatch.setattr(prepare_primary, "CHECKPOINT", "select pg_sleep(3)")
+    monkeypatch.setattr(prepare_primary, "CHECKPOINT_S", 0.1)
+    context = effect_context(failed_over.pg2, failed_over.pg1)
+    result = await perform(PreparePrimary(PG2, EPOCH, ()), context)
+    assert "checkpoint in progress" in result.evidence.sentence
+    look, session = await connect_for_check(context.nodes[PG2].address, context.monotonic, 1.5)
+    assert look.ok, look
+    await session.close()
 
 
 async def test_checkpoint_runs_through_the_host_if_the_role_lacks_the_privilege(failed_over):
