@@ -576,7 +576,8 @@ class SqlProbe:
         if not answer.ok:
             return answer.look, None
         self.has_answered = True
-        if reads_catalogs or not self._address.budget.pace.is_slow(sent_at):
+        was_reloaded = answer.row["settings_loaded"] != self._status.get("settings_loaded")
+        if reads_catalogs or was_reloaded or not self._address.budget.pace.is_slow(sent_at):
             update = self._catalogs.update
             if not await update(session, answer.row, sent_at, timeout_s, is_due=reads_catalogs):
                 self._last_login.forget()  # Logins may need that catalog too.

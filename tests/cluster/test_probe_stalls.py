@@ -180,3 +180,23 @@ async def test_login_of_a_failover_is_made_although_the_budget_is_used_up(polled
             await connect(target.address, monotonic, TIMEOUT_S)
         await connect(target.address, monotonic, TIMEOUT_S, purpose=Purpose.FAILOVER)
         wait_until(lambda: waiting_logins(server) == MOST_UNANSWERED + 1, 5, "it has logged in")
+
+
+async def test_reload_that_turns_off_synchronous_commit_is_seen_on_a_slow_server(polled):
+    server, target, probe = polled
+
+    async def reload(*settings):
+        before = (await probe.round(5, write_check=False, fresh_due=False)).server.settings_loaded
+        for setting in settings:
+            postgres.sql(server, f"alter system {setting}")
+        postgres.sql(server, "select pg_reload_conf()")
+        async with asyncio.timeout(10):
+            while True:
+                facts = (await probe.round(5, write_check=False, fresh_due=False)).server
+                if facts.settings_loaded != before:
+                    return facts
+
+    target.address.budget.pace.note_answer(1.0, monotonic())
+    facts = await reload("set synchronous_standby_names = 'x'", "set synchronous_commit = off")
+    await reload("reset synchronous_standby_names", "reset synchronous_commit")
+    assert [bypass.value for bypass in facts.sync_bypasses] == ["off"]
