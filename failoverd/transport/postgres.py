@@ -398,6 +398,7 @@ class SqlSession:
             if begun and not is_kept:
                 self.terminate()  # Nobody else may receive the result of this query.
             raise
+        self._wire.relax()
         columns = {} if row is None else dict(row.items())
         return SqlAnswer(Look(Outcome.OK, began, self._monotonic()), columns)
 

@@ -25,6 +25,7 @@ class Wire:
 
     def __init__(self, transport: Any = None) -> None:
         self._transport = transport
+        self._is_watched = False
 
     def attach(self, transport: asyncio.BaseTransport) -> None:
         self._transport = transport
@@ -54,12 +55,21 @@ class Wire:
 
     def watch_closely(self) -> None:
         """Make the connection fail within LOST_AFTER_S if the other host is lost."""
+        self._is_watched = True
         if (tcp := self._socket) is not None:
             with contextlib.suppress(OSError):
                 tcp.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
                 tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1)
                 tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
                 tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, LOST_AFTER_S * 1000)
+
+    def relax(self) -> None:
+        """Undo `watch_closely`, so that the connection survives a brief outage again."""
+        if self._is_watched and (tcp := self._socket) is not None:
+            with contextlib.suppress(OSError):
+                tcp.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 0)
+                tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
+        self._is_watched = False
 
     def abandon(self, on_end: Callable[[bool], None]) -> bool:
         """Send nothing more, and return whether the server may still be working on the connection.

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 import signal
+import socket
 import subprocess
 
 import pytest
@@ -162,6 +163,16 @@ async def test_late_answer_keeps_the_session_and_counts_as_a_sign_of_life(polled
     assert (await session.row("select 2 as n", timeout_s=5)).row == {"n": 2}
     assert budget.late_answer_at > answer.look.ended_at
     assert budget.pace.timeout_s(TIMEOUT_S) > TIMEOUT_S
+
+
+async def test_session_is_watched_closely_only_until_it_answers_again(polled):
+    session = polled[2].held
+    tcp = session._wire._socket
+    await session.row("select pg_sleep(0.2)", timeout_s=0.05)
+    assert tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
+    assert (await session.row("select 1", timeout_s=5)).ok
+    assert not tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
+    assert not tcp.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
 
 
 async def test_statement_of_an_action_is_counted_until_the_server_ends_it(polled):
