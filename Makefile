@@ -229,7 +229,7 @@ soak-once: .venv/ready ## run each soak action once (about three minutes)
 .PHONY: bench-scale-once bench-once bench-throttled
 
 PAGE ?= docs/performance.md
-BENCHMARKS := failover routes sites slots switchover restart salvage keeper add health idle throttled scale production reboot storms unattended
+BENCHMARKS := failover routes sites slots switchover restart salvage keeper add health idle scale production reboot storms unattended
 
 bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark at a time (root; about three hours on a quiet machine)
 	$(MAKE) --keep-going --jobs 1 $(BENCHMARKS:%=bench-%)
@@ -252,8 +252,8 @@ bench-unattended: .venv/ready ## measure the 13 unattended scenarios and a reboo
 	$(BIN)/python -m bench.unattended --trials $(or $(TRIALS),5) --labs $(or $(LABS),3) --write $(PAGE)
 	$(MAKE) bench-reboot
 
-bench-throttled: .venv/ready ## commits of a primary with a fraction of a core, unwatched and against Patroni; updates docs/performance.md (root)
-	$(BIN)/python -m bench.throttled --trials $(or $(TRIALS),3) --write $(PAGE)
+bench-throttled: .venv/ready ## commits of a primary with a fraction of a core, unwatched and against Patroni; writes nothing (root)
+	$(BIN)/python -m bench.throttled --trials $(or $(TRIALS),5)
 
 bench-sites: .venv/ready ## measure what a remote standby adds to a local failover; updates docs/performance.md (root)
 	$(BIN)/python -m bench.sites --trials $(or $(TRIALS),7) --write $(PAGE)

@@ -36,7 +36,7 @@ from failoverd.core.facts.watcher_report import RELEASED, WatcherReport
 from failoverd.core.reconcile.dead_man_conditions import too_slow_text
 from failoverd.core.reconcile.dead_man_lease import arming_to_renew, is_worth_holding
 from failoverd.core.state.events import DeadManLost
-from failoverd.daemon.poll_schedule import sleep_until_beat
+from failoverd.daemon.poll_schedule import LoopLag, sleep_until_beat
 from failoverd.daemon.polling import WatchedCluster
 from failoverd.effects import lease_session
 from failoverd.effects.attempt import failure_text
@@ -44,6 +44,7 @@ from failoverd.effects.context import ACT_LIFETIME_S, Node, host_clock_reading
 from failoverd.effects.dead_man import centiseconds
 from failoverd.transport.budget import Lane, Purpose
 from failoverd.transport.host import HostAnswer, HostExit
+from failoverd.transport.pace import STRAINED_S
 from failoverd.transport.postgres import SqlSession, connect
 
 RENEW_EVERY_S = 1.0
@@ -77,7 +78,9 @@ class DeadManRenewal:
         watched: WatchedCluster,
         on_lost: Callable[[DeadManLost], None],
         on_result: Callable[[RenewalResult, str], None],
+        lag: LoopLag | None = None,
     ) -> None:
+        self._lag = lag or LoopLag()
         self._watched = watched
         self._on_lost = on_lost
         self._on_result = on_result
@@ -157,12 +160,15 @@ class DeadManRenewal:
         if session is None:
             return
         asked_at, began_at = clock.boottime(), clock.monotonic()
-        has_answered, report = await lease_session.read_watcher(session, RENEW_LIMIT_S)
+        with self._lag:
+            began = clock.monotonic()
+            has_answered, report = await lease_session.read_watcher(session, RENEW_LIMIT_S)
+            lag_s = self._lag.worst_since(began)
         if not has_answered and self._is_only_session_stuck(node, began_at):
             self._close_session()
         if report is not None:
             self._watcher_seen_at = clock.boottime()
-            self._note_pace(node, self._watcher_seen_at - asked_at)
+            self._note_pace(node, self._watcher_seen_at - asked_at, lag_s)
         if report is not None and self._must_release(arming, node, report):
             await lease_session.request_release(session, arming.epoch, report, RENEW_LIMIT_S)
         elif report is not None and self._note_request(node, clock.boottime()):
@@ -185,8 +191,10 @@ class DeadManRenewal:
         is_prompt = not (budget.is_stalled or budget.pace.is_lagging(clock.monotonic()))
         return is_prompt and held.ok and held.began_at > since
 
-    def _note_pace(self, node: Node, took_s: float) -> None:
+    def _note_pace(self, node: Node, took_s: float, lag_s: float) -> None:
         self._quickest_s = min(self._quickest_s, took_s)
+        if lag_s >= STRAINED_S:
+            return  # The delay may be our own.
         node.address.budget.pace.note_answer(took_s - self._quickest_s, clock.monotonic())
 
     def _must_release(self, arming: Arming, node: Node, report: WatcherReport) -> bool:

@@ -167,7 +167,7 @@ class PollSchedule:
         else:
             routine_host_s = max(self._pace.interval_s(routine_s, now), self._host.rest_s)
         is_rested = soon - self._host_at >= LEAST_REST_PER_CALL * self._host.probe_s
-        due = is_rested and (
+        due = (is_rested or self._pace.has_recovered(now)) and (
             soon - self._host_at >= routine_host_s
             or name not in machine.memory.calibrations
             or _is_fenced_but_streaming(machine, name)

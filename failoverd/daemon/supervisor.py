@@ -148,7 +148,7 @@ class Supervisor:
         self._archive_gaps: dict[Epoch, Verification] = {}
         self._comparison = SuccessorComparison()
         self._frozen_at: dict[tuple[NodeName, Epoch], Instant] = {}
-        self._renewals = DeadManRenewal(self, self._queue.put_nowait, observer.renewed)
+        self._renewals = DeadManRenewal(self, self._queue.put_nowait, observer.renewed, shared.lag)
         self._keeper = KeeperOrders(self, setup.keeper, setup.keeper_order_file)
         self._wal: dict[NodeName, WalOnDisk] = {}
         self.replication_password = ReplicationPassword(self, self._keeper.hasten)

@@ -7,7 +7,7 @@ therefore writes only if the server is busy, or if an application may be unable 
 from __future__ import annotations
 
 from failoverd.core.facts.cluster import LOCK_NOT_AVAILABLE, NOT_TRIED, Look, Outcome
-from failoverd.transport.budget import ServerBudget
+from failoverd.transport.budget import MOST_UNANSWERED, ServerBudget
 from failoverd.transport.postgres import SqlSession
 
 WRITE_CHECK = """
@@ -54,10 +54,11 @@ class WriteCheck:
     async def run(self, timeout_s: float, *, is_routine: bool) -> Look:
         """Commit the test write. Return NOT_TRIED if there is no reason to, or no way to tell.
 
-        The result of the previous check then stands, as it does while that check still hangs.
+        The result of the previous check then stands, as it does while two statements still hang.
         """
         session = self._session
-        if WRITE_CHECK in self._budget.abandoned_statements:
+        stuck = self._budget.abandoned_statements
+        if WRITE_CHECK in stuck and len(stuck) >= MOST_UNANSWERED:
             return NOT_TRIED
         if is_routine and self._has_passed:
             activity = await session.again(WRITE_ACTIVITY, timeout_s=timeout_s)

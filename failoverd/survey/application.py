@@ -75,7 +75,10 @@ async def verify_application(
     config, endpoints = application.config, application.endpoints
     direct, *visits = await asyncio.gather(
         visit_node(primary, context),
-        *(visit(at, application.login_at(at), config.timeout, config.query) for at in endpoints),
+        *(
+            visit(at, application.login_at(at), config.timeout, config.query, primary=primary)
+            for at in endpoints
+        ),
     )
     subject, errors = f"the application's connection as {application.login.user}", []
     for endpoint, result in zip(endpoints, visits, strict=True):

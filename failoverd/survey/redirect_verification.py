@@ -109,7 +109,9 @@ async def connect_through(
     then stays silent has failed, because HAProxy behaves like that while it retries a dead server.
     With `may_queue`, silence is not a failure, because a pooler may be queueing clients.
     """
-    result, direct = await asyncio.gather(_log_in(endpoint, logins), visit_node(node, context))
+    result, direct = await asyncio.gather(
+        _log_in(endpoint, logins, node), visit_node(node, context)
+    )
     is_silent = result.outcome is Outcome.TIMED_OUT and result.started_us is None
     if is_silent and direct.ok and not may_queue and await accepts_connections(endpoint, ACCEPT_S):
         detail = f"a connection to {shown(endpoint)} reaches no server within {CONNECT_S:g} s"
@@ -121,10 +123,12 @@ async def connect_through(
     return verification
 
 
-async def _log_in(endpoint: tuple[str, int], logins: Sequence[ClientLogin]) -> Visit:
-    result = await visit(endpoint, logins[0], CONNECT_S)
+async def _log_in(
+    endpoint: tuple[str, int], logins: Sequence[ClientLogin], node: NodeName
+) -> Visit:
+    result = await visit(endpoint, logins[0], CONNECT_S, primary=node)
     is_rejected = not result.ok and result.outcome in (*SPOKE, Outcome.OUR_FAULT)
-    return await _log_in(endpoint, logins[1:]) if is_rejected and logins[1:] else result
+    return await _log_in(endpoint, logins[1:], node) if is_rejected and logins[1:] else result
 
 
 async def _verify_name(

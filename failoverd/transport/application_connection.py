@@ -98,9 +98,17 @@ def _tls(login: ClientLogin) -> Any:
 
 
 async def visit(
-    endpoint: tuple[str, int], login: ClientLogin, timeout_s: float, query: str = ""
+    endpoint: tuple[str, int],
+    login: ClientLogin,
+    timeout_s: float,
+    query: str = "",
+    *,
+    primary: str = "",
 ) -> Visit:
-    """Log in at a host and port, identify the server, and run `query` if there is one."""
+    """Log in at a host and port, identify the server, and run `query` if there is one.
+
+    `primary` is where the endpoint should lead. What an earlier one still holds is no obstacle.
+    """
     try:
         password, tls = login.password(), await asyncio.to_thread(_tls, login)
     except SecretMissing as error:
@@ -112,7 +120,7 @@ async def visit(
     options = {"options": login.options} if login.options else {}
     connection, started_us, in_recovery = None, None, False
     # A lock in the application's database must not hold back the probes of the server.
-    budget, wire = budget_of(*endpoint, login.database), Wire()
+    budget, wire = budget_of(*endpoint, login.database, primary), Wire()
     try:
         async with asyncio.timeout(timeout_s):
             async with login_turn(budget, Purpose.CHECK, wire, clock.monotonic):

@@ -30,7 +30,7 @@ class Purpose(enum.Enum):
     """Why a session is opened, which decides when it may be."""
 
     CHECK = enum.auto()
-    """Work that can wait. It begins only while the server owes no answer."""
+    """Work that can wait. It begins only while no other login is unanswered."""
     PROBE = enum.auto()
     """A poll or a renewal. Its session is kept, even if a statement times out."""
     ACTION = enum.auto()
@@ -73,7 +73,7 @@ class ServerBudget:
         unanswered = len(self._logins) + len(self._abandoned)
         match purpose:
             case Purpose.CHECK:
-                return not unanswered
+                return not (self._logins or abandoned_logins) and unanswered < MOST_UNANSWERED
             case Purpose.PROBE if not (self._logins or abandoned_logins):
                 return True  # Stuck statements must not hide that logins work.
             case Purpose.PROBE:
@@ -123,9 +123,12 @@ class ServerBudget:
 _SERVERS: weakref.WeakValueDictionary[object, ServerBudget] = weakref.WeakValueDictionary()
 
 
-def budget_of(host: str, port: int, application_database: str = "") -> ServerBudget:
-    """Return the budget of the server at this address, which a reload must not reset."""
-    return _SERVERS.setdefault((host, port, application_database), ServerBudget())
+def budget_of(host: str, port: int, *application: str) -> ServerBudget:
+    """Return the budget of the server at this address, which a reload must not reset.
+
+    The tests of an application's login have budgets of their own, which `application` names.
+    """
+    return _SERVERS.setdefault((host, port, *application), ServerBudget())
 
 
 class Lane(enum.Enum):

@@ -74,8 +74,8 @@ LATE_S = 20.0
 KILLED_WITHIN_S = 2.0
 """How long after that the host may still run the call, because its own limit is rounded up."""
 
-TURN_S = 30.0
-"""How long routine work waits for its turn, in addition to its timeout."""
+TURN_S = 70.0
+"""How long routine work waits for its turn, besides its timeout. It outlasts the longest call."""
 
 OUTPUT_LIMIT = 4096
 DIGITS = 18
@@ -171,8 +171,11 @@ class Host(abc.ABC):
         try:
             async with asyncio.timeout(TURN_S if lane is Lane.ROUTINE else timeout_s):
                 await turn.acquire()
-        except TimeoutError:
-            return self._give_up(lane, Call(self._node, verb, arguments, ""), began)
+        except TimeoutError as error:
+            call = Call(self._node, verb, arguments, "")
+            if lane is Lane.ROUTINE:  # The call in progress may be within its own timeout.
+                return call.failed(self._why(error), self._monotonic() - began)
+            return self._give_up(lane, call, began)
         if lane is Lane.ROUTINE:
             began = self._monotonic()
         elif lane is Lane.STATUS:

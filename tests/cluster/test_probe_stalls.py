@@ -16,6 +16,7 @@ from failoverd.core.facts.cluster import LOCK_NOT_AVAILABLE, UNANSWERED, Outcome
 from failoverd.demo import postgres
 from failoverd.probe.node import Attention, NodeProbe
 from failoverd.probe.server import SqlProbe
+from failoverd.transport.application_connection import ClientLogin, visit
 from failoverd.transport.budget import MOST_UNANSWERED, Purpose
 from failoverd.transport.postgres import connect
 from tests.cluster.harness.demo_pair import running_pair
@@ -182,6 +183,16 @@ async def test_statement_of_an_action_is_counted_until_the_server_ends_it(polled
     assert (answer.look.outcome, session.usable) == (Outcome.TIMED_OUT, False)
     assert target.address.budget.abandoned_statements == ["select pg_sleep(0.6)"]
     await until_released(target.address.budget)
+
+
+async def test_login_that_an_earlier_primary_holds_does_not_block_the_test_of_a_redirect(polled):
+    server, target, _ = polled
+    address = target.address
+    login = ClientLogin(address.user, address.database, address.password, address.host, "disable")
+    with locked(server, "pg_authid"):
+        for primary in ("pg1", "pg1", "pg2"):
+            await visit((address.host, address.port), login, TIMEOUT_S, primary=primary)
+        assert waiting_logins(server) == 2
 
 
 async def test_login_of_a_failover_is_made_although_the_budget_is_used_up(polled):

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from failoverd.core.diagnosis.calibration import calibrated_host
 from failoverd.core.diagnosis.memory import Memory, writable_servers
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
-from failoverd.core.diagnosis.overload import is_overloaded
+from failoverd.core.diagnosis.overload import SLOW_SILENCE_S, is_overloaded
 from failoverd.core.diagnosis.signs_of_life import (
     awaits_other_daemons,
     last_heard_by,
@@ -181,7 +181,8 @@ def busy(view: PrimaryView) -> bool:
 
 def is_slow_but_alive(primary: NodeReport, memory: Memory) -> bool:
     """Return whether the primary's timeouts are those of a slow server that shows signs of life."""
-    return primary.is_merely_late and not memory.failed_rounds
+    silent_s = primary.began_at - (memory.last_alive_at or 0.0)
+    return primary.is_merely_late and (not memory.failed_rounds or silent_s < SLOW_SILENCE_S)
 
 
 def still_works(view: PrimaryView) -> bool:

@@ -16,6 +16,9 @@ from failoverd.core.facts.values import Instant, Lsn
 OVERLOADED_SILENCE_S = 30.0
 """How long an overloaded primary may be silent before it counts as hung."""
 
+SLOW_SILENCE_S = 10.0
+"""The same for one that has only answered slowly, and may have no WAL to send."""
+
 
 @dataclass(frozen=True, slots=True)
 class Overload:

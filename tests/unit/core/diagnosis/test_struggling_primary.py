@@ -62,7 +62,6 @@ def test_silent_primary_that_still_works_is_not_hung(primary, diagnosis):
     "primary",
     [
         pytest.param(silent(lambda _: {"wal_written": 9}), id="no new WAL"),
-        pytest.param(silent(is_slow=lambda _: True), id="slow before"),
         pytest.param(
             silent(lambda _: {"logins_wait": True, "processes": ((100, "T"), (101, "T"))}),
             id="suspended during a lock",
@@ -71,6 +70,12 @@ def test_silent_primary_that_still_works_is_not_hung(primary, diagnosis):
 )
 def test_silent_primary_without_a_sign_of_life_is_replaced(primary):
     assert not isinstance(after(primary, rounds=4).state, Suspect)
+
+
+def test_slow_primary_that_falls_silent_is_replaced_ten_seconds_later():
+    slow = silent(is_slow=lambda _: True)
+    assert after(slow, rounds=8).state.diagnosis is Diagnosis.BUSY
+    assert not isinstance(after(slow, rounds=12).state, Suspect)
 
 
 def test_step_for_a_lock_names_the_statement_and_its_blocker():
