@@ -266,10 +266,10 @@ REFUSING = (
     ),
     Condition(
         "a lock on pg_authid blocks all logins",
-        "half_hung",
+        "busy",
         ROLES_LOCKED.begin,
         ROLES_LOCKED.end,
-        also=frozenset({"hung", "unclear", "busy", "partitioned"}),
+        also=frozenset({"unclear", "partitioned"}),
         note="open sessions work; the lock is replicated, so no standby can take over",
     ),
     Condition(
