@@ -52,6 +52,9 @@ class SimulatedWire:
             return False
         return socket.is_reachable and socket.backend.exists
 
+    def relax(self) -> None:
+        """Do nothing, because the model has no keepalives to reset."""
+
     def watch_closely(self) -> None:
         """Do nothing, so that a caller waits for a lost host until its longest timeout."""
 
