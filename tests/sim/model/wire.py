@@ -52,6 +52,10 @@ class SimulatedWire:
             return False
         return socket.is_reachable and socket.backend.exists
 
+    @property
+    def is_acknowledged(self) -> bool:
+        return self.is_delivered
+
     def relax(self) -> None:
         """Do nothing, because the model has no keepalives to reset."""
 
