@@ -24,6 +24,8 @@ from tests.cluster.harness.nodes import node
 from tests.cluster.harness.stalls import locked, waiting_logins
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 TIMEOUT_S = 0.3
 CATALOGS = "select relname from pg_class where relnamespace = 11 and relkind in ('r', 'v')"
 IN_DOUBT = Attention(
