@@ -26,6 +26,9 @@ ARM_LIMIT_S = 10.0
 The host waits up to 4 s for its lock, and up to 3 s for the switch's watcher process to start.
 """
 
+ARM_PER_PROBE, LONGEST_ARM_S = 20, 40.0
+"""A slow host gets this many times as long as its probe took."""
+
 DISARM_LIMIT_S = 2.0
 RELEASE_LIMIT_S = 2.5
 """How long to wait for a release over SQL. The watcher reads requests once a second."""
@@ -40,6 +43,7 @@ async def arm(effect: ArmDeadMan, context: EffectContext) -> DeadManArmed:
     attempt = Attempt(context, effect.node, "not_armed", effect.epoch)
     asked_at = context.boottime()
     facts = await attempt.look()
+    probe_s = context.boottime() - asked_at
     if not effect.epoch and facts.is_epoch_owned is None:
         # That host would let another daemon renew this switch.
         raise attempt.not_done("the host program has been replaced by an older one")
@@ -48,17 +52,18 @@ async def arm(effect: ArmDeadMan, context: EffectContext) -> DeadManArmed:
         arguments = {"standbys": "\n".join(names)}
     else:
         arguments = await _lease_arguments(effect, attempt)
-    reading = HostClockReading(facts.boot_id, facts.uptime_s, asked_at, context.boottime())
     answer = await attempt.act(
         "dead_man_arm",
         facts,
-        ARM_LIMIT_S,
-        expires=centiseconds(facts.uptime_s + effect.ttl_s),  # The host refuses it then anyway.
+        min(max(ARM_LIMIT_S, ARM_PER_PROBE * probe_s), LONGEST_ARM_S),
+        expires=centiseconds(facts.uptime_s + effect.ttl_s),
         sent=centiseconds(facts.uptime_s),
         ttl=centiseconds(effect.ttl_s),
         hold=centiseconds(HOLD_S),
         **arguments,
     )
+    # The lease may have begun as late as now.
+    reading = HostClockReading(facts.boot_id, facts.uptime_s, asked_at, context.boottime())
     armed_for = server_run(answer)
     if not answer.done or armed_for is None:
         reason = STALE_EPOCH if answer.exit_status == HostExit.STALE_EPOCH else ""

@@ -243,7 +243,7 @@ class Arming:
     reading: HostClockReading | None = stored(None, on_restart=CLEAR, timer=None)
     """The reading of the host's clock that was sent with the request to arm the switch.
 
-    It counts as the timestamp of the first renewal.
+    The first renewal lies between its `asked_at` and the host's confirmation, its `answered_at`.
     """
     gated: bool = stored(False, added=True)
     """Whether the node's start gate was closed when the daemon asked to arm the switch.

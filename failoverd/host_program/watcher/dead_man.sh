@@ -105,8 +105,10 @@ arm_lease() {
 	read_watcher
 	refuse_older_epoch "$WATCHER_EPOCH"
 	read_now
-	[ "$NOW" -lt "$((FD_sent + FD_ttl))" ] || give_up_arming "the host took too long to arm the dead-man switch"
-	read_armed || :
+	# A slow host may need longer than the TTL. Such a request must not replace a lease, because a
+	# daemon's proof that this has expired does not allow for the new one.
+	! read_armed || [ "$NOW" -lt "$((FD_sent + FD_ttl))" ] || give_up_arming "the host took too long to arm the dead-man switch"
+	refuse_if_disarmed_since
 	store_lease "$FD_nonce $FD_epoch $((FD_ttl + RENEWAL_SLACK)) $FD_hold $LEASE_MODE $WITNESSES" ||
 		give_up_arming "$(unwritten "$LEASE")"
 	rm -f "$LEASE/armed.$ARMED_ID"
@@ -115,7 +117,15 @@ arm_lease() {
 		release_lease || :
 		not_done not_armed "the dead-man switch is not working: ${WHY_NOT:-it has no connection to the server}"
 	}
+	refuse_if_disarmed_since
 	disarm_older_release
+}
+
+refuse_if_disarmed_since() {
+	{ read -r disarmed_boot disarmed_at <"$RUN/disarmed"; } 2>/dev/null && [ "$disarmed_boot" = "$BOOT_ID" ] &&
+		is_number "$disarmed_at" && [ "$disarmed_at" -gt "$FD_sent" ] || return 0
+	release_lease || :
+	not_done not_armed "a later request has disarmed the dead-man switch"
 }
 
 store_lease() {
@@ -172,6 +182,7 @@ verb_dead_man_disarm() {
 	check_expiry
 	find_watcher
 	refuse_older_epoch "$WATCHER_EPOCH"
+	[ -z "$RUN" ] || echo "$BOOT_ID $NOW" 2>/dev/null >"$RUN/disarmed" # for a request to arm that is still running
 	disarm_older_release
 	release_lease || not_done not_disarmed "the watcher did not confirm the release"
 	finish 0 disarmed ""

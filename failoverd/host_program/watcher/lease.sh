@@ -12,6 +12,7 @@
 # RUN is on tmpfs if possible. It needs no new space once the watcher has started:
 #   events     a FIFO on which the watcher receives one event per line
 #   state      the watcher's heartbeat and deadline, overwritten in place
+#   disarmed   the boot and the time of the last request to disarm, if there was room for it
 
 BEAT_LIMIT=250 # centiseconds; an armed watcher writes its state every second
 

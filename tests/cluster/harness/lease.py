@@ -85,6 +85,10 @@ class GatedPrimary:
     async def try_to_arm(self, *peers: Server, **more: str) -> HostAnswer:
         """Ask the host to arm the switch, with every peer as a witness."""
         await self.start_watcher()
+        return await self.request_arming(*peers, **more)
+
+    async def request_arming(self, *peers: Server, **more: str) -> HostAnswer:
+        """Send only that request, so that it finds an earlier lease still armed."""
         arguments = {
             **_record(peers),
             "witnesses": " ".join(peer.name for peer in peers),

@@ -136,7 +136,6 @@ def test_first_cluster_is_left_alone_while_throttled_and_then_locked(lab):
 
 @pytest.mark.campaign
 @pytest.mark.systemd
-@pytest.mark.xfail(reason="Arming takes longer than the TTL on such a host.")
 def test_switch_is_armed_on_a_tenth_of_a_core_and_replaces_that_host_when_lost(lab):
     cluster = InstalledCluster.build(lab)
     primary = cluster.primary

@@ -78,7 +78,8 @@ def _arm_lease(world: World, watcher: Watcher, lease: Lease, act: Act) -> Steps:
         return Answer(NOT_DONE, "the primary's host can rely on no standby")
     if act.epoch < watcher.epoch:
         return Answer(STALE_EPOCH, f"epoch {act.epoch} is older than {watcher.epoch}")
-    if host.uptime(world.now) >= act.sent + act.ttl_s or host.disk_full:
+    is_late = host.uptime(world.now) >= act.sent + act.ttl_s
+    if (is_late and host.lease is not None) or host.disk_full:
         return Answer(NOT_DONE, "it took too long, or the lease cannot be written")
     host.lease = lease
     if watcher.is_running:

@@ -283,9 +283,19 @@ async def test_arming_again_replaces_the_outdated_marker(gated, standby):
 @pytest.mark.long
 async def test_arming_that_took_too_long_releases_the_lease_it_has_unmarked(gated, standby):
     marker = f"failoverd_armed_{(await gated.arm(standby)).field('arming')}"
-    late = await gated.try_to_arm(standby, slots=marker, sent="1")
+    late = await gated.request_arming(standby, slots=marker, sent="1")
     assert "took too long" in late.field("reason")
     assert await gated.switch_state() == "disarmed"
+
+
+@pytest.mark.long
+async def test_request_that_outlasts_the_ttl_arms_unless_a_later_one_has_disarmed(gated, standby):
+    assert (await gated.try_to_arm(standby, sent="1")).done
+    assert (await gated.host.act("dead_man_disarm")).done
+    overtaken = await gated.try_to_arm(standby, sent="1")
+    assert "a later request has disarmed" in overtaken.field("reason")
+    assert await gated.switch_state() == "disarmed"
+    await gated.arm(standby)
 
 
 @pytest.mark.long
