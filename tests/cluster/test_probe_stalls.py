@@ -137,6 +137,17 @@ async def test_lock_wait_names_the_statement_and_its_blocker_without_literals(po
     assert wait.blocker.statement == "begin; select count(*) from pg_tables where tablename ="
 
 
+@pytest.mark.parametrize("verb", ["describe", "rehearse"])
+async def test_comparison_and_rehearsal_wait_for_no_lock(pair, verb):
+    server = pair.servers[0]
+    target = node(pair, server)
+    with locked(server, "pg_cast"):
+        answer = await target.host.call(verb, {**target.arguments, "seconds": "30"}, timeout_s=60)
+    assert answer.field("timed_out")
+    assert "canceling statement due to statement timeout" not in server.log.read_text()
+    assert "canceling statement due to lock timeout" in server.log.read_text()
+
+
 async def test_host_names_the_lock_if_no_session_is_open(pair):
     server = pair.servers[0]
     target = node(pair, server)

@@ -182,8 +182,9 @@ fi
 # others with the same names. The rest makes a statement parse and run the same way on every server.
 SESSION='-c search_path=pg_catalog,pg_temp -c client_min_messages=error -c standard_conforming_strings=on'
 SESSION="$SESSION -c default_transaction_isolation=read\\\\ committed -c default_transaction_read_only=off"
-SESSION="$SESSION -c idle_in_transaction_session_timeout=0 -c lock_timeout="
-case $FD_verb in status | server_status | readiness) SESSION=${SESSION}50 ;; *) SESSION=${SESSION}0 ;; esac # Routine work waits for no lock.
+# Routine work waits for no lock.
+case $FD_verb in status | server_status | readiness | describe | rehearse) LOCK_TIMEOUT_MS=50 ;; *) LOCK_TIMEOUT_MS=0 ;; esac
+SESSION="$SESSION -c idle_in_transaction_session_timeout=0 -c lock_timeout=$LOCK_TIMEOUT_MS"
 # These settings are applied conditionally: some versions lack them, and some need a superuser.
 SET_SESSION="select count(set_config(name, value, false)) as own from (values ('transaction_timeout', '0'),
 	('idle_session_timeout', '0'), ('lc_messages', 'C')) as own(name, value) where current_setting(name, true) is not null

@@ -22,7 +22,8 @@ print_session_settings() {
 # run_describing_queries SECONDS: run the queries on standard input, continuing after errors.
 run_describing_queries() {
 	await_earlier_login 2 || return 124
-	run_psql "timeout -k 1 $1" 3 -d 'dbname=postgres application_name=failoverd-host connect_timeout=10' -v VERBOSITY=terse -f - 2>&1
+	run_psql "timeout -k 1 $1" 3 -d "dbname=postgres application_name=failoverd-host connect_timeout=10 options='-c lock_timeout=$LOCK_TIMEOUT_MS'" \
+		-v VERBOSITY=terse -f - 2>&1
 }
 
 print_server_queries() {
