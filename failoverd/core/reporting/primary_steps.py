@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.diagnosis.calibration import calibrated_host
-from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis
+from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, is_slow_but_alive
+from failoverd.core.diagnosis.overload import is_overloaded
 from failoverd.core.facts.cluster import GateState, HostFacts, LockSession, LockWait, Look, Outcome
 from failoverd.core.failover.crash_restart_safety import (
     DownCause,
@@ -55,7 +56,7 @@ def repair_running_primary(plan: StepPlan) -> StepPlan:
     if _can_be_killed(plan) and (takeover is None or exceeds_limits(takeover)):
         return _killed_and_started(plan)
     if takeover:
-        return takeover
+        return _with_relief_first(takeover) if _is_merely_slow(plan) else takeover
     if report.fresh.outcome is Outcome.SHUTTING_DOWN:
         summary = f"End the remaining sessions on {primary}, so that it stops."
         plan = plan.then(
@@ -68,6 +69,22 @@ def repair_running_primary(plan: StepPlan) -> StepPlan:
     step = NextStep(Action.REPAIR_SERVER, summary, primary, detail=detail.rstrip())
     plan = without_silent_successors(plan).then("no standby can take over", step)
     return with_receivers(plan, primary)
+
+
+def _is_merely_slow(plan: StepPlan) -> bool:
+    report, memory = plan.machine.primary_report, plan.machine.memory
+    if plan.machine.diagnosis not in (Diagnosis.BUSY, Diagnosis.UNWRITABLE):
+        return False
+    return is_slow_but_alive(report, memory) or is_overloaded(memory.overload, report)
+
+
+def _with_relief_first(takeover: StepPlan) -> StepPlan:
+    """Point out that a slow primary may still commit, and that its load would follow a failover."""
+    if not takeover.steps:
+        return takeover
+    first, *others = takeover.steps
+    preface = "The primary is slow, but may still commit. Reduce its load or give it more capacity."
+    return replace(takeover, steps=(replace(first, preface=f"{preface} If you cannot:"), *others))
 
 
 def _end_lock_wait(plan: StepPlan, wait: LockWait | None) -> StepPlan:

@@ -86,6 +86,19 @@ def test_step_for_a_lock_names_the_statement_and_its_blocker():
     assert "(pid 5)" in step.detail
 
 
+def test_step_for_a_slow_primary_offers_relief_before_a_failover():
+    def slow(name, at):
+        report = well()(name, at)
+        fresh = replace(report.fresh, outcome=Outcome.TIMED_OUT, code=UNANSWERED)
+        return replace(report, fresh=fresh, is_slow=True)
+
+    daemon = watching()
+    for _ in range(8):
+        daemon.sees(slow, streaming())
+    first = way_out(daemon.machine, daemon.now, daemon.policy).steps[0]
+    assert "Reduce its load" in first.preface
+
+
 def attention(daemon, name):
     return PollSchedule(PollBudget()).attention(
         name, 1000.0, daemon.machine, daemon.policy, doubt=True, primary_address=("pg1", 5432)
