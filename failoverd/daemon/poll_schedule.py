@@ -46,6 +46,9 @@ Any doubt about the cluster ends this, so a failover does not depend on it. A mi
 be reported within 30 s.
 """
 
+AWAIT_PACE_S = 2.0
+"""How long a late answer puts off a routine host probe, until others show the host's pace."""
+
 EXPLAIN_STALL_AFTER_POLLS = 3
 """When to read the log of a standby that has stopped streaming. It has tried again by then."""
 
@@ -161,22 +164,9 @@ class PollSchedule:
         if calm and _is_working_standby(machine, name):
             routine_s = max(routine_s, STREAMING_STANDBY_EVERY_S)
         self._stalled_polls = self._stalled_polls + 1 if is_stalled(report.server) else 0
-        # A reload forgets the host's last answer, and a timeout of a busy host is discarded.
-        if report.host.look.outcome is Outcome.NOT_TRIED:
-            routine_host_s = min(routine_s, UNSEEN_HOST_EVERY_S)
-        else:
-            routine_host_s = max(self._pace.interval_s(routine_s, now), self._host.rest_s)
-        is_rested = soon - self._host_at >= LEAST_REST_PER_CALL * self._host.probe_s
-        due = (is_rested or self._pace.has_recovered(now)) and (
-            soon - self._host_at >= routine_host_s
-            or name not in machine.memory.calibrations
-            or _is_fenced_but_streaming(machine, name)
-            or self._stalled_polls == EXPLAIN_STALL_AFTER_POLLS
-            or (self._may_retry_host and report.heard and not report.host.look.ok)
-            or (soon - self._host_at >= DOWN_HOST_EVERY_S and _may_be_down(machine, name))
-            or needs_boot_id(machine, name)
+        host = not calm or (
+            self._is_host_due(name, now, machine, routine_s) and self._budget.may_look(now)
         )
-        host = not calm or (due and self._budget.may_look(now))
         in_doubt, is_primary = doubt or not calm, name == primary
         write_every_s = self._pace.interval_s(policy.write_check_interval_s, now)
         if in_doubt or report.write.outcome is Outcome.TIMED_OUT:
@@ -208,6 +198,28 @@ class PollSchedule:
             is_wal_needed=write and bool(machine.jobs.keys() - {primary}),
             explains_stall=host and _needs_stall_explained(machine, name),
             explains_failed_start=name in machine.restarts and machine.restarts[name].has_failed,
+        )
+
+    def _is_host_due(
+        self, name: NodeName, now: Instant, machine: Machine, routine_s: float
+    ) -> bool:
+        """Return whether to inspect the host of a node in a calm cluster."""
+        report, since_s = machine.view.report(name), now + BEATS_APART_S - self._host_at
+        # A reload forgets the host's last answer, and a timeout of a busy host is discarded.
+        if report.host.look.outcome is Outcome.NOT_TRIED:
+            interval_s = min(routine_s, UNSEEN_HOST_EVERY_S)
+        else:
+            least_s = routine_s + (AWAIT_PACE_S if self._pace.was_last_answer_late else 0.0)
+            interval_s = max(least_s, self._pace.interval_s(routine_s, now), self._host.rest_s)
+        is_rested = since_s >= LEAST_REST_PER_CALL * self._host.probe_s
+        return (is_rested or self._pace.has_recovered(now)) and (
+            since_s >= interval_s
+            or name not in machine.memory.calibrations
+            or _is_fenced_but_streaming(machine, name)
+            or self._stalled_polls == EXPLAIN_STALL_AFTER_POLLS
+            or (self._may_retry_host and report.heard and not report.host.look.ok)
+            or (since_s >= DOWN_HOST_EVERY_S and _may_be_down(machine, name))
+            or needs_boot_id(machine, name)
         )
 
 

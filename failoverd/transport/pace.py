@@ -57,6 +57,10 @@ class Pace:
         return max(configured_s, min(least_s, LONGEST_TIMEOUT_S), TIMEOUT_PER_DELAY * self._delay_s)
 
     @property
+    def was_last_answer_late(self) -> bool:
+        return bool(self._were_strained) and self._were_strained[-1]
+
+    @property
     def is_strained(self) -> bool:
         return sum(self._were_strained) >= STRAINED_ANSWERS
 
