@@ -448,7 +448,8 @@ class NodeProbe:
     async def _shows_life(self, since: Instant) -> bool:
         """Return whether a late primary is known to be slow, or is seen to work."""
         is_inspected = self._routine_probe is not None and not self._routine_probe.done()
-        if self._sql.has_answered or is_inspected or self._is_known_slow(since):
+        is_slow = self._is_known_slow(since) or self._budget.pace.was_last_answer_late
+        if self._sql.has_answered or is_inspected or is_slow:
             return True
         return await self._standby_hears(since)
 

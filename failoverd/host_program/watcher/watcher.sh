@@ -73,7 +73,7 @@ run_main_loop() {
 	ASKED=0 PASSED=0 LEFTOVER='' LEFTOVER_ON='' CLEANED=0 RELEASED=0 BASE_LSN=0 LAST_LSN=0 SAMPLES='' COVERED=0
 	WITNESS_PSQL='' SESSION_WITNESS='' BEST_WITNESS='' QUESTION=0 WITHDRAWN=0 WITHDRAWS=no HELD=0 HOLD_CHECKED=0
 	LOGGED_IN=0 VERIFIED=0 UNITS_SUM=0 ENDED_JOBS='' TICKER='' TICKER_STARTED=0 BEAT_DUE=0
-	LATE_TICK=0 STARVED_SINCE=0 STALLED=0 LAST_REFUSED=0 SUSPENDED_PIDS='' BACKEND='' RENEWER='' RETAINED=0
+	DELAYED_TICK=0 LATE_TICK=0 STARVED_SINCE=0 STALLED=0 LAST_REFUSED=0 SUSPENDED_PIDS='' BACKEND='' RENEWER='' RETAINED=0
 	SERVER='' SEARCHED=0 GONE=0 EXITED=no CRASH_STARTS=0 CRASH_STARTED=0
 	ASK_RUNNER=run_peer_command HAS_ANSWERED=no
 	read_started "$$" && BEGAN=$STARTED && become_only_watcher && open_run || exit 1
@@ -258,7 +258,7 @@ keep_lease() {
 	case $PHASE in
 	armed)
 		keep_session
-		if is_missed; then interval=$ASK_EVERY; elif is_starved; then interval=$((REHEARSE_EVERY * 4)); else interval=$REHEARSE_EVERY; fi
+		if is_missed; then interval=$ASK_EVERY; elif is_starved || is_throttled; then interval=$((REHEARSE_EVERY * 4)); else interval=$REHEARSE_EVERY; fi
 		[ "$((NOW - ASKED))" -lt "$interval" ] || ask_witnesses
 		if [ "$((NOW - VERIFIED))" -ge "$CHECK_EVERY" ] && [ "$MODE" != bare ] && ! is_starved; then
 			VERIFIED=$NOW

@@ -1,6 +1,6 @@
 # Wake the watcher's main loop on time, and notice when that fails.
 
-LATE_AFTER=15 STALLED_AFTER=100 # by how much a tick or a beat is overdue
+DELAYED_AFTER=7 LATE_AFTER=15 STALLED_AFTER=100 # by how much a tick or a beat is overdue
 
 # Succeed if a start has passed the gate so recently that its postmaster may not exist yet.
 is_starting() { [ "$PASSED" != 0 ] && [ "$((NOW - PASSED))" -lt 3000 ]; }
@@ -60,7 +60,9 @@ keep_ticker() {
 
 # note_lateness DUE: record it if an event that was due then is overdue. 0 means that none is due.
 note_lateness() {
-	[ "$1" != 0 ] && [ "$((NOW - $1))" -ge "$LATE_AFTER" ] || return 0
+	[ "$1" != 0 ] && [ "$((NOW - $1))" -ge "$DELAYED_AFTER" ] || return 0
+	DELAYED_TICK=$NOW
+	[ "$((NOW - $1))" -ge "$LATE_AFTER" ] || return 0
 	is_starved || is_suspended || STARVED_SINCE=$NOW
 	LATE_TICK=$NOW
 	[ "$((NOW - $1))" -lt "$STALLED_AFTER" ] || STALLED=$NOW
@@ -70,3 +72,6 @@ is_recent() { [ "$1" != 0 ] && [ "$((NOW - $1))" -lt 1000 ]; }
 
 # Succeed if an event was late recently. Every new process then delays the lease's own work.
 is_starved() { is_recent "$LATE_TICK"; }
+
+# Succeed if even the unit's priority has not kept the events on time, as under a CPU quota.
+is_throttled() { [ "$IN_UNIT" = yes ] && [ "$DELAYED_TICK" != 0 ] && [ "$((NOW - DELAYED_TICK))" -lt "$REHEARSE_EVERY" ]; }
