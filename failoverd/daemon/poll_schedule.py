@@ -232,10 +232,11 @@ def poll_interval_s(pace: Pace, now: Instant, machine: Machine, policy: Policy) 
 
     That is not done if it could add to the writes that a failover may lose unseen.
     """
-    is_fence_impossible = policy.dead_man is not None and machine.dead_man is None
+    is_disarmed = policy.dead_man is not None and machine.dead_man is None
+    is_fence_impossible = is_disarmed and not policy.fences_without_host
     if policy.max_unseen_writes_s is not None and not is_fence_impossible:
         return policy.interval_s
-    if not pace.is_still_slow(now):
+    if pace.is_prompt or not pace.is_still_slow(now):
         return policy.interval_s
     slowdown = min(LONGEST_SLOWDOWN, math.ceil(pace.lasting_delay_s(now) / SLOW_S))
     return policy.interval_s * slowdown

@@ -42,10 +42,16 @@ class Pace:
     def note_answer(self, delay_s: float, at: Instant) -> None:
         capped_s = min(delay_s, LONGEST_TIMEOUT_S / TIMEOUT_PER_DELAY)
         self._delay_s = max(capped_s, self._delay_s * DECAY_PER_ANSWER)
-        self._were_strained.append(delay_s >= STRAINED_S)
         self._prompt_answers = 0 if delay_s >= STRAINED_S else self._prompt_answers + 1
+        if delay_s >= SLOW_S and self._overlaps_last_slow_answer(delay_s, at):
+            return
+        self._were_strained.append(delay_s >= STRAINED_S)
         if delay_s >= SLOW_S:
             self._slow_answers.append((at, delay_s))
+
+    def _overlaps_last_slow_answer(self, delay_s: float, at: Instant) -> bool:
+        """Return whether one stall has delayed both answers, so that they count as one."""
+        return bool(self._slow_answers) and at - delay_s < self._slow_answers[-1][0] - STRAINED_S
 
     def note_timeout(self) -> None:
         self._delay_s *= DECAY_PER_TIMEOUT
@@ -59,6 +65,10 @@ class Pace:
     @property
     def was_last_answer_late(self) -> bool:
         return bool(self._were_strained) and self._were_strained[-1]
+
+    @property
+    def is_prompt(self) -> bool:
+        return self._prompt_answers >= LASTING_ANSWERS
 
     @property
     def is_strained(self) -> bool:

@@ -15,9 +15,11 @@ from failoverd.transport.pace import RECOVERY_ANSWERS, REMEMBERED_S, Pace
 
 
 def paced(*delays_s):
-    pace = Pace()
+    """Return the pace after answers that followed each other, and ended at the time 100."""
+    pace, at = Pace(), 100.0 - sum(delays_s)
     for delay_s in delays_s:
-        pace.note_answer(delay_s, 100.0)
+        at += delay_s
+        pace.note_answer(delay_s, at)
     return pace
 
 
@@ -45,6 +47,13 @@ def test_silence_shortens_the_timeout_again_so_that_a_hang_is_found():
     assert timeouts_s == sorted(timeouts_s, reverse=True)
     assert sum(timeouts_s[:3]) < 10
     assert timeouts_s[-1] == 1
+
+
+def test_answers_that_one_stall_has_delayed_count_as_one():
+    pace = Pace()
+    for delay_s in (2.8, 2.5, 1.9, 0.9):
+        pace.note_answer(delay_s, 100.0)
+    assert not pace.is_lagging(100.0)
 
 
 def test_overload_needs_several_slow_answers_and_is_forgotten():
