@@ -34,7 +34,11 @@ END_SILENT_KEEPER="select pg_terminate_backend(pid) $KEEPERS and reply_time::tex
 # SSH takes seconds longer to arrive.
 FIND_HANDOVER="select 'handover' from pg_stat_activity where application_name = 'failoverd_handover';"
 
-FIND_CHECKPOINTER="select pid, pg_is_in_recovery() from pg_stat_activity where backend_type = 'checkpointer';"
+FIND_CHECKPOINTER="select pid, exists (select from pg_stat_activity where application_name like 'failoverd/%'), pg_is_in_recovery()
+  from pg_stat_activity where backend_type = 'checkpointer';"
+
+# A host counts as slow if it needs this long to ask that.
+SLOW_QUERY=50
 
 announce_shutdown() {
 	read_now
@@ -44,15 +48,22 @@ announce_shutdown() {
 	if read_armed; then was_armed=yes; else was_armed=no; fi
 	rm -f "$GATE/handover" "$GATE/checkpoint" "$GATE/wal_needed"
 	write_state_note "$GATE/shutdown" "$BOOT_ID,$$" || return 0
-	server=$(printf '%s\n' "$FIND_CHECKPOINTER" | sql 2) || return 0
+	# An armed switch shows that a daemon is there to wait for.
+	if [ "$was_armed" = yes ]; then CONNECT_SECONDS=8; else CONNECT_SECONDS=2; fi
+	server=$(printf '%s\n' "$FIND_CHECKPOINTER" | sql "$CONNECT_SECONDS") || return 0
 	case $server in *'|t') is_standby=yes ;; *'|f') is_standby=no ;; *) return 0 ;; esac
-	CHECKPOINTER=${server%|*}
+	CHECKPOINTER=${server%%|*} CONNECT_SECONDS=8 step_pause=0.05 query_pause=0.2
+	read_now
+	# On a slow host, the announcement and the daemon's first step take seconds, and so do these loops.
+	case $server in *'|t|f') [ "$((NOW - began_at))" -lt "$SLOW_QUERY" ] ||
+		GUARD_WAIT=$WAIT_FOR_NEXT_STEP advanced_at=$NOW step_pause=0.3 query_pause=1 ;;
+	esac
 	{
 		printf '%s\n' "$SET_SESSION" "$ANNOUNCE" "$NOTE_KEEPERS_REPLY"
 		[ "$is_standby" = yes ] || { sleep 3 && printf '%s\n' "$END_SILENT_KEEPER"; } &
-		while [ -e "/proc/$$" ]; do printf '%s\n' "$FIND_HANDOVER" && sleep 0.2; done
-	} 2>/dev/null | run_psql exec 2 2>/dev/null | note_start_of_handover >/dev/null 2>&1 &
-	while must_delay_shutdown; do sleep 0.05; done
+		while [ -e "/proc/$$" ]; do printf '%s\n' "$FIND_HANDOVER" && sleep "$query_pause"; done
+	} 2>/dev/null | run_psql exec 8 2>/dev/null | note_start_of_handover >/dev/null 2>&1 &
+	while must_delay_shutdown; do sleep "$step_pause"; done
 }
 
 # Read the output of the announcing session. Any client can choose its application_name, so the

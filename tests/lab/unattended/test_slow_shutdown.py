@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from tests.lab.harness.clients.pgbench import start_pgbench, wait_for_pgbench
 from tests.lab.harness.clusters.installed import InstalledCluster
 from tests.lab.unattended.scenarios import measure
 from tests.lab.unattended.shutdowns import (
@@ -40,3 +41,16 @@ def test_throttled_primary_hands_over_before_its_host_shuts_down(lab):
     delay_s = last_delay_s(old)
     print(f"delay: {delay_s:.1f} s, outage: {measure(cluster, since).outage_s:.1f} s")  # noqa: T201
     assert delay_s > UNAIDED_DELAY_S, "the host was too fast to test anything"
+
+
+def test_saturated_primary_with_a_tenth_of_a_core_hands_over(lab):
+    cluster = InstalledCluster.build(lab)
+    start_pgbench(cluster)
+    wait_for_pgbench(cluster)
+    old, since = cluster.primary, time.time()
+    old.limit_cpu(0.1)
+    time.sleep(15)
+    cluster.shut_down(old)
+    cluster.power_on(old)
+    assert_handed_over(cluster, old, since)
+    assert_recovers(cluster)
