@@ -111,8 +111,8 @@ def _step_after_recovery(head: IncidentSummary, primary: str) -> str:
         )
     return (
         "failoverd took no action. If this happens often, see the full report for the failed"
-        " probes. Typical causes are packet loss, a server out of connections, or a timeout that is"
-        " too short (`detection`, docs/detection.md)."
+        " probes. Typical causes are packet loss, overload, a locked system catalog, a server out"
+        " of connections, or a timeout that is too short (`detection`, docs/detection.md)."
     )
 
 

@@ -11,6 +11,7 @@ from failoverd.core.facts.cluster import (
     CANNOT_FORK,
     HOST_KEY,
     HOST_PROGRAM,
+    LOCK_NOT_AVAILABLE,
     NO_DATA_DIR,
     NO_HOST_KEY,
     NO_HOST_PROGRAM,
@@ -230,6 +231,8 @@ def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
         )
     if _is_behind_firewalld(survey, node, look):
         return open_port(node, survey.policy.nodes[node].port)
+    if look.code == LOCK_NOT_AVAILABLE or survey.view.report(node).logins_wait:
+        return here("failoverd status", "a session on the primary has locked a system catalog")
     if survey.to_do:
         return here(survey.to_do)  # This takes precedence, and may start the server.
     # In the following cases the server is running, so starting it would not help.
@@ -239,7 +242,9 @@ def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
         )
     if look.outcome in STARTING_OR_STOPPING:
         return _start_or_stop_fix(survey, node)
-    if look.outcome is Outcome.TIMED_OUT:
+    if look.outcome is Outcome.TIMED_OUT and survey.view.report(node).is_slow:
+        return _find_load(node)
+    if look.outcome in (Outcome.TIMED_OUT, Outcome.REJECTED):
         processes = "ps -o pid,stat,wchan:20,args -u postgres"
         return as_postgres(
             node, processes, "process state D means waiting for disk, and T means suspended"
@@ -254,6 +259,10 @@ def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
     return start_server(
         node, survey.found.run_by.get(node, {}), "" if host is None else host.unit, note
     )
+
+
+def _find_load(node: NodeName) -> Fix:
+    return as_root(node, "top -b -n 1", "PostgreSQL is slow too, so look for overload")
 
 
 SESSIONS = "select usename, state, count(*) from pg_stat_activity group by 1, 2 order by 3 desc"
@@ -338,6 +347,8 @@ def _login_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
     host, login = survey.policy.nodes[node].host, survey.found.logins.get(node)
     if look.outcome is Outcome.REJECTED:
         return _set_paths(node)
+    if look.outcome is Outcome.TIMED_OUT and survey.view.report(node).is_slow:
+        return _find_load(node)
     if look.outcome is not Outcome.MISCONFIGURED:
         note = f"failoverd must be able to reach sshd on {host}"
         if look.outcome is Outcome.TIMED_OUT:
@@ -402,19 +413,22 @@ def sudo(survey: Survey, node: NodeName) -> Check | None:
     return passes("failoverd's SSH user can stop PostgreSQL")
 
 
-def login_shell(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
+def login_shell(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """An SSH command adds at most 250 ms of overhead. Every step of a failover pays this cost."""
     took = f"{host.login_s * 1000:.0f} ms"
     if host.login_s <= SLOW_LOGIN_S:
         return passes(f"a command over SSH takes {took}")
+    if survey.view.report(node).is_slow:
+        problem = f"a command over SSH takes {took}, which every step of a failover pays"
+        return warns(decisions.SLOW_LOGIN, problem, _find_load(node))
     return warns(
         decisions.SLOW_LOGIN,
         f"the network and login shell add {took} to every step of a failover",
         as_root(
             node,
             f"chsh -s /bin/sh {shell_word(host.user)}",
-            "or keep the login shell's rc files short; if sudo is slow, add the host's name to its"
-            " /etc/hosts",
+            "unless the host is overloaded; or keep the login shell's rc files short; if sudo is"
+            " slow, add the host's name to its /etc/hosts",
         ),
     )
 

@@ -102,9 +102,10 @@ def _end_lock_wait(plan: StepPlan, wait: LockWait | None) -> StepPlan:
         return plan.then(obstacle, NextStep(Action.REPAIR_SERVER, summary, primary, detail=detail))
     if session.is_idle:
         summary, command = f"End session {session.pid} on {primary}.", f"kill -TERM {session.pid}"
+        risk = "This rolls back that session's transaction."
     else:
         summary, command = f"Cancel the statement on {primary}.", f"kill -INT {session.pid}"
-    risk = "This rolls back that session's transaction."
+        risk = "This aborts its transaction, or the part since its last savepoint."
     step = NextStep(Action.REPAIR_SERVER, summary, primary, command, primary, risk, detail=detail)
     return plan.then(obstacle, step)
 

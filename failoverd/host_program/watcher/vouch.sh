@@ -120,6 +120,7 @@ make_witness() {
 	case $reply in
 	*"$slot|"*) say witness "$witness" ;;
 	*':  53400') say refused "$witness has no free replication slot (max_replication_slots)" ;;
+	'') say refused "$witness did not create a replication slot in time" ;;
 	*) say refused "cannot create a replication slot on $witness: ${reply##*"$LINE_END"}" ;;
 	esac
 }
