@@ -265,7 +265,8 @@ class DeadManRenewal:
     def _is_ssh_too_slow(self, node: Node) -> bool:
         """Return whether the last call outlasted any renewal, so that another only adds load."""
         is_open = self._session is not None and self._session[1].is_delivered
-        return is_open and node.host.budget.was_late(Lane.LEASE, clock.monotonic())
+        budget, now = node.host.budget, clock.monotonic()
+        return (is_open or budget.is_slow(now)) and budget.was_late(Lane.LEASE, now)
 
     async def _hold_through_witnesses(self, arming: Arming, _: Node) -> None:
         if self._held_at == math.inf:

@@ -153,6 +153,8 @@ class Polling:
         self._flush_timer: asyncio.TimerHandle | None = None
         self._reports: dict[NodeName, NodeReport] = {}
         self._watches: dict[NodeName, _NodePolling] = {}
+        self._earlier_probes: dict[NodeName, NodeProbe] = {}
+        """The probes from before a reload, until their successors have taken their sessions."""
         self._doubt = False
         self._hastened: Instant | None = None
 
@@ -172,16 +174,23 @@ class Polling:
                 passfile_arguments=functools.partial(passfile_arguments, node),
                 standby_hears=self._standby_hears,
             )
+            if name in self._earlier_probes:
+                probe.inherit_session(self._earlier_probes[name])
             schedule = PollSchedule(self._shared.pace, node.address.budget.pace, node.host.budget)
             self._watches[name] = _NodePolling(probe, schedule)
+        earlier_probes, self._earlier_probes = self._earlier_probes, {}
+        for probe in earlier_probes.values():
+            group.create_task(probe.close())
         return [group.create_task(self._watch(name)) for name in self._watches]
 
-    async def close(self) -> None:
+    async def close(self, *, is_reload: bool = False) -> None:
         if self._unflushed:
             self._flush()
         self._in_flight.clear()
         watches, self._watches = self._watches, {}
-        await asyncio.gather(*(watch.probe.close() for watch in watches.values()))
+        probes = {name: watch.probe for name, watch in watches.items()}
+        await asyncio.gather(*(probe.close(is_reload=is_reload) for probe in probes.values()))
+        self._earlier_probes = probes if is_reload else {}
 
     def held(self, name: NodeName) -> SqlSession | None:
         """Return failoverd's persistent SQL session on a node, or None if none is open."""

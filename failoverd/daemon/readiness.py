@@ -34,6 +34,7 @@ from failoverd.survey.assemble import survey_of
 from failoverd.survey.comparison import ComparisonUpdater
 from failoverd.survey.completions import basis_of
 from failoverd.survey.findings import ReadinessFindings, Scope
+from failoverd.transport.budget import SLOW_PROBE_S
 
 AGAIN_AFTER_FAULT_S = 45.0
 RUNGS_EVERY_S = 300.0
@@ -57,8 +58,6 @@ MAX_REPEATS = 3
 """How often an outdated round is repeated. A rejoin changes the cluster several times."""
 POSTPONED_S = 1800.0
 """How long the probes of a slow node may be put off, as long as their last results apply."""
-SLOW_HOST_S = 1.0
-"""How long the routine probe of a host takes that counts as slow."""
 PAUSED_S = 1.0
 AGAIN_S = 0.2
 SUSPICION_S = 5.0
@@ -122,6 +121,7 @@ class ReadinessMonitor:
         self._raised_at: dict[tuple[str, str], Instant] = {}
         """Since when each check has degraded the verdict, by its name and node."""
         self._judged = Situation()
+        self._is_armed = False
         self._had_obstacles = False
         """Whether no failover was possible when the checks were last evaluated."""
         self._outdated = asyncio.Event()
@@ -240,8 +240,12 @@ class ReadinessMonitor:
 
     def stepped(self) -> None:
         """Trigger new readiness probes if a change of cluster state has outdated the last ones."""
+        arming, was_armed = self._watched.machine.dead_man, self._is_armed
+        self._is_armed = arming is not None and arming.can_prove
         if not self.is_of_now:
             self._outdated.set()
+        elif self._is_armed and not was_armed:
+            self.judge_again()
 
     async def look_now(self) -> None:
         """Run a whole round now, with the usual timeouts. Concurrent callers share it.
@@ -338,9 +342,10 @@ class ReadinessMonitor:
         """Return whether a node is slow, and its last results may stand meanwhile (rule 35)."""
         machine, node = self._watched.machine, self._nodes[name]
         is_slow = machine.view.report(name).is_slow
-        if self.is_of_now:  # Nothing has changed, so a weaker sign is enough.
+        has_failed = any(check.failed and check.node == name for check in self._health.checks)
+        if self.is_of_now and not has_failed:  # Nothing has changed, so a weaker sign is enough.
             is_slow |= node.address.budget.pace.is_slow(clock.monotonic())
-            is_slow |= node.host.budget.probe_s > SLOW_HOST_S
+            is_slow |= node.host.budget.probe_s > SLOW_PROBE_S
         if not is_slow or name not in self._probed:
             return False
         probed_at, basis = self._probed[name]

@@ -240,7 +240,7 @@ class Supervisor:
                     # Cancel running effects rather than pause monitoring to wait for them. Those
                     # that are still wanted start again after the reload.
                     self._journaled.cut_off(self._effects.end())
-            await self._polling.close()
+            await self._polling.close(is_reload=not is_last_run)
         await self.leadership.leave()
         await self._close_connections()
         # From here on, submit() refuses commands. Those already queued are refused below.

@@ -112,6 +112,7 @@ class Attempt:
             {**self.context.arguments(self.node), **extra},
         )
         timeout_s += self.context.distance_allowance_s(self.name)
+        timeout_s += self.context.slowness_allowance_s(self.name)
         answer = await self.context.call(
             self.name, self.node.host, verb, arguments, timeout_s, data
         )

@@ -26,7 +26,7 @@ from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.machine import Machine
 from failoverd.effects.wal_on_disk import WalOnDisk
 from failoverd.transport.addresses import NodeAddresses
-from failoverd.transport.budget import Purpose
+from failoverd.transport.budget import SLOW_HOST_PATIENCE_S, Purpose
 from failoverd.transport.error_outcomes import os_error_text
 from failoverd.transport.host import Host, HostAnswer
 from failoverd.transport.host_streams import Exchange
@@ -192,6 +192,13 @@ class EffectContext:
         if round_trip_s < LOCAL_ROUND_TRIP_S:
             return 0.0
         return min(LOGIN_ROUND_TRIPS * round_trip_s, MAX_ALLOWANCE_S)
+
+    def slowness_allowance_s(self, node: NodeName) -> float:
+        """Return what is added to each timeout for a host that is slow, but seen to be up."""
+        report = self.view.report(node)
+        is_up = report.heard or report.host_answers or report.fresh.outcome is Outcome.REFUSED
+        is_slow = self.nodes[node].host.budget.is_slow(self.monotonic())
+        return SLOW_HOST_PATIENCE_S if is_up and is_slow else 0.0
 
     def clock_of(self, node: NodeName) -> ClockSeen | None:
         """Return the last reading of a host's clock, or None if older than JUST_NOW_S."""

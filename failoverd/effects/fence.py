@@ -29,7 +29,8 @@ from failoverd.core.facts.values import NodeName
 from failoverd.core.state.effects import Fence, StopMode
 from failoverd.core.state.results import DEAD_MAN_VOID, STALE_EPOCH, Fenced, StillAlive
 from failoverd.effects.attempt import LAST_LOOK_S, LOOK_LIMIT_S, Attempt, CommandLog, failure_text
-from failoverd.effects.context import NOT_LEADING, EffectContext, Node
+from failoverd.effects.context import ACT_LIFETIME_S, NOT_LEADING, EffectContext, Node
+from failoverd.effects.dead_man import centiseconds
 from failoverd.effects.dead_man_proof import dead_man_expired
 from failoverd.effects.fence_evidence import (
     AfterNoProof,
@@ -261,6 +262,9 @@ async def stop(effect: Fence, attempt: Attempt, *, began_at: float | None = None
     _check_same_server(before, attempt)
     arguments = {"mode": str(effect.mode), **_wal_arguments(effect, context)}
     arguments |= consumer_arguments(consumers)
+    if allowance_s := context.slowness_allowance_s(node.name):
+        # Unlike a start or a promotion, a late stop cannot add a primary.
+        arguments["expires"] = centiseconds(before.uptime_s + ACT_LIFETIME_S + allowance_s / 2)
     answer = await attempt.act("stop", before, context.limits.fence_s, **arguments)
     if answer.exit_status == HostExit.EXPIRED and _may_retry(effect, before, context, began_at):
         # The host is slow but answers. The next method would wait for its lease, or power it off.

@@ -174,7 +174,7 @@ class NodeProbe:
         self._host = host
         self._arguments = arguments
         self._monotonic = monotonic
-        self._budget = address.budget
+        self._address, self._budget = address, address.budget
         self._late_answer_at = address.budget.late_answer_at
         self._sql = SqlProbe(address, monotonic, on_death)
         self._history = HistoryProbe(host, arguments)
@@ -196,11 +196,18 @@ class NodeProbe:
     def held(self) -> SqlSession | None:
         return self._sql.held
 
+    def inherit_session(self, earlier: NodeProbe) -> None:
+        """Take over the session of the probe from before a reload, if it is for the same login."""
+        if earlier._sql.move_to(self._address):
+            self._sql, earlier._sql = earlier._sql, self._sql
+
     def open_ahead(self, timeout_s: float) -> None:
         """Open two shells on the host in advance, so that the next host probes start sooner.
 
         This is used when the primary may have failed.
         """
+        if self._host.budget.is_slow(self._monotonic()):
+            return  # They would expire unused.
         self._host.open_ahead(_host_limit_s(timeout_s) + LATE_S)
         self._host.open_ahead(_socket_limit_s(timeout_s) + ROUND_TRIP_S + LATE_S)
 
@@ -280,7 +287,7 @@ class NodeProbe:
         now, pace, host = self._monotonic(), self._budget.pace, self._host.budget
         if pace.has_recovered(now):
             return False
-        probe_s = host.last_probe_s if pace.is_slow(now) else host.probe_s
+        probe_s = host.last_probe_s if pace.is_lagging(now) else host.probe_s
         return pace.is_overloaded(now) or probe_s > OVERLOADED_PROBE_S
 
     def _note_pace(self, result: SqlRound, began: Instant, lag_s: float) -> None:
@@ -298,6 +305,8 @@ class NodeProbe:
             delay_s = max(delay_s, fresh.ended_at - fresh.began_at - distance_s)
         if lag_s <= OUR_LAG_S:
             pace.note_answer(delay_s, self._monotonic())
+        if pace.is_lagging(held.ended_at):
+            self._host.budget.note_lagging_server(held.ended_at)
 
     async def _with_history(self, result: SqlRound) -> SqlRound:
         """Add a writable server's timeline history. It is not awaited after a plain promotion."""
@@ -498,7 +507,8 @@ class NodeProbe:
     ) -> HostReport | None:
         """Probe the primary's host, or that of a standby which is silent. Inspect any other."""
         if attention.is_primary:
-            is_needed = (lambda: True) if self._is_host_up else None
+            is_gentle = self._is_host_up or self._host.budget.is_slow(self._monotonic())
+            is_needed = (lambda: True) if is_gentle else None
             return await self._host_report(attention, local_socket=True, is_socket_needed=is_needed)
         if not attention.host:
             return None
@@ -629,12 +639,15 @@ class NodeProbe:
         arguments = {**self._arguments, "host": host, "port": str(port)}
         return await reach_node(self._host, arguments, self._monotonic, attention.timeout_s)
 
-    async def close(self) -> None:
+    async def close(self, *, is_reload: bool = False) -> None:
+        """Stop probing. A reload keeps a session that could not be opened again."""
         for probe in filter(None, (self._routine_probe, self._overdue_probe)):
             probe.cancel()
             await asyncio.wait({probe})
         await self._history.close()
-        await self._sql.close()
+        self._routine_probe = self._overdue_probe = None
+        if not is_reload or self._sql.last_fresh.ok:
+            await self._sql.close()
 
 
 def _host_limit_s(timeout_s: float) -> float:

@@ -280,6 +280,14 @@ class SqlProbe:
         """The result of the last test of a new connection."""
         return self._last_fresh
 
+    def move_to(self, address: SqlAddress) -> bool:
+        """Use this address from now on, if the session is open and only the password may differ."""
+        if self.held is None or replace(address, password=self._address.password) != self._address:
+            return False
+        self._end_slow_login()
+        self._address, self._last_login = address, LastLogin(address)
+        return True
+
     async def round(
         self,
         timeout_s: float,

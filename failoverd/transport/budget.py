@@ -17,7 +17,7 @@ from collections import deque
 from dataclasses import dataclass
 
 from failoverd.core.facts.values import Instant
-from failoverd.transport.pace import Pace
+from failoverd.transport.pace import REMEMBERED_S, Pace
 
 MOST_UNANSWERED = 2
 """How many logins and abandoned statements keep a routine caller from logging in."""
@@ -150,6 +150,12 @@ REST_PER_CALL, LONGEST_REST_S = 30, 120.0
 LEAST_REST_PER_CALL = 3
 """The same for a call that is wanted soon."""
 
+SLOW_PROBE_S = 1.0
+"""How long the probe of a host takes that counts as slow."""
+
+SLOW_HOST_PATIENCE_S = 15.0
+"""How much longer a slow host that is up may take for a call. A repetition would be no quicker."""
+
 
 class HostBudget:
     """Gives the calls to one host their turns, and remembers how long its probes take."""
@@ -161,6 +167,14 @@ class HostBudget:
         self.overdue: set[Lane] = set()
         """The lanes whose call has outlasted its caller."""
         self._late_until: dict[Lane, float] = {}
+        self._server_lagged_at = -math.inf
+
+    def note_lagging_server(self, now: Instant) -> None:
+        self._server_lagged_at = now
+
+    def is_slow(self, now: Instant) -> bool:
+        """Return whether the host is slow, or its server was lately. That may since have died."""
+        return now - self._server_lagged_at < REMEMBERED_S or self.probe_s > SLOW_PROBE_S
 
     @property
     def is_overdue(self) -> bool:

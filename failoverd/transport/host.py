@@ -22,7 +22,7 @@ from failoverd.core.facts.cluster import BECOME, HOST_PROGRAM, NO_HOST_PROGRAM, 
 from failoverd.core.facts.evidence import CommandRun
 from failoverd.core.facts.values import Instant, NodeName
 from failoverd.host_program.program import program
-from failoverd.transport.budget import HostBudget, Lane
+from failoverd.transport.budget import SLOW_HOST_PATIENCE_S, HostBudget, Lane
 from failoverd.transport.error_outcomes import Failure
 from failoverd.transport.host_streams import Exchange, read_answer
 from failoverd.transport.postgres import Monotonic
@@ -180,6 +180,8 @@ class Host(abc.ABC):
             began = self._monotonic()
         elif lane is Lane.STATUS:
             patience_s = max(patience_s, self.budget.pace.timeout_s(timeout_s))
+            if self.budget.is_slow(began):
+                patience_s = max(patience_s, SLOW_HOST_PATIENCE_S)
         task = asyncio.create_task(self.call(verb, arguments, timeout_s=timeout_s + LATE_S))
         self._in_lane[lane] = task
         task.add_done_callback(functools.partial(self._end_turn, lane, verb))
@@ -194,7 +196,8 @@ class Host(abc.ABC):
         self.budget.pace.note_timeout()
         if (running := self._in_lane.get(lane)) and self._is_delivered():
             self.budget.overdue.add(lane)
-            self._note_overdue()
+            if not self.budget.is_slow(self._monotonic()):  # A new login would cost it seconds.
+                self._note_overdue()
         elif running:
             running.cancel()
         return call.failed(self._why(TimeoutError()), self._monotonic() - began)

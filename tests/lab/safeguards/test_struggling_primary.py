@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import re
+import signal
 import time
 
 import pytest
@@ -12,7 +14,7 @@ from tests.lab.harness.clients.pgbench import start_pgbench, wait_for_pgbench
 from tests.lab.harness.clusters.installed import InstalledCluster
 from tests.lab.harness.clusters.quick import QuickCluster
 from tests.lab.harness.hosts.server import APPLICATION_PASSWORD, APPLICATION_ROLE
-from tests.lab.harness.operators.safeguards import is_armed
+from tests.lab.harness.operators.safeguards import is_armed, suspended
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 
@@ -147,3 +149,50 @@ def test_switch_is_armed_on_a_tenth_of_a_core_and_replaces_that_host_when_lost(l
     cluster.power_off(primary)
     cluster.ledger.wait_for_node("pg2", 30)
     cluster.assert_never_two_primaries()
+
+
+@pytest.mark.campaign
+@pytest.mark.systemd
+@pytest.mark.parametrize(
+    ("cores", "is_saturated"), [(0.1, True), (0.05, False), (0.05, True)], ids=str
+)
+def test_crash_of_a_slow_primary_loses_no_commit_that_is_on_its_disk(lab, cores, is_saturated):
+    cluster = InstalledCluster.build(lab)
+    pg1, pg2 = cluster.servers
+    pg1.sql("create table saved (n int)")
+    if is_saturated:
+        start_pgbench(cluster)
+        wait_for_pgbench(cluster)
+    with throttled(pg1, cores):
+        time.sleep(20)
+        (sender,) = (p for p in pg1.processes("postgres") if "streaming" in p.command)
+        os.kill(sender.outer_pid, signal.SIGSTOP)
+        pg1.sql("insert into saved values (1)")
+        os.kill(pg1.postmaster.outer_pid, signal.SIGKILL)
+        os.kill(sender.outer_pid, signal.SIGKILL)
+        cluster.ledger.wait_for_node("pg2", 90)
+    assert pg2.sql("select count(*) from saved") == "1", cluster.evidence()
+
+
+@pytest.mark.campaign
+@pytest.mark.systemd
+def test_single_freeze_of_the_host_does_not_count_as_overload(lab):
+    cluster = InstalledCluster.build(lab)
+    with suspended(cluster.primary):
+        time.sleep(2.8)
+    time.sleep(6)
+    cluster.wait_until(lambda: is_armed(cluster), 6, "the switch is armed")
+
+
+@pytest.mark.campaign
+@pytest.mark.systemd
+def test_host_that_is_lost_after_a_reload_during_a_lock_is_replaced(lab):
+    cluster = InstalledCluster.build(lab)
+    primary = cluster.primary
+    lock_catalog(primary)
+    cluster.wait_until(lambda: cluster.status()["diagnosis"] == "busy", 30, "the lock is noticed")
+    cluster.reconfigure({"failover": {"cooldown": "11min"}})
+    time.sleep(15)
+    assert "systemctl start" not in cluster.monitor.failoverd("check", check=False).stdout
+    cluster.power_off(primary)
+    cluster.ledger.wait_for_node("pg2", 30)
