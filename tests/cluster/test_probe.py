@@ -18,8 +18,8 @@ from failoverd.core.facts.values import NodeName
 from failoverd.demo import postgres
 from failoverd.effects.context import Node
 from failoverd.probe.node import Attention, NodeProbe
+from failoverd.transport.budget import SLOW_HOST_PATIENCE_S
 from failoverd.transport.local import LocalHost
-from failoverd.transport.pace import LONGEST_TIMEOUT_S
 from failoverd.transport.postgres import SqlAddress, connect
 from tests.cluster.harness import servers
 from tests.cluster.harness.nodes import node
@@ -110,7 +110,7 @@ async def test_slow_host_is_not_reported_as_timed_out_while_its_server_answers(p
     doubted = await poll(node_probe, timeout_s=1.0, in_doubt=True)
     assert doubted.host.look.ok
     postgres.kill(pair.primary)
-    busy.delay_s = 2 * LONGEST_TIMEOUT_S  # A host that is known to be slow gets more time.
+    busy.delay_s = SLOW_HOST_PATIENCE_S + 3  # A host that is known to be slow gets more time.
     dead = await poll(node_probe, timeout_s=1.0)
     assert dead.host.look.outcome is Outcome.TIMED_OUT
     await node_probe.close()

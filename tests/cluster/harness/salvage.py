@@ -19,6 +19,7 @@ from failoverd.demo import postgres
 from failoverd.demo.postgres import Server
 from failoverd.effects.context import EffectContext, Node
 from failoverd.effects.perform import perform
+from failoverd.transport.budget import HostBudget
 from failoverd.transport.host import Host, HostAnswer
 from failoverd.transport.local import LocalHost
 from failoverd.transport.postgres import SqlAddress
@@ -213,6 +214,10 @@ class TamperingHost:
     packers: str | None = None
     passed: int = 0
     """The number of bytes sent to the host."""
+
+    @property
+    def budget(self) -> HostBudget:
+        return self.host.budget
 
     async def call(
         self,

@@ -25,7 +25,7 @@ async def polled(monkeypatch, together_s, held=None, round_trip_s=0.0):
     def probe(name, *_, **__):
         return SimpleNamespace(
             round=lambda *_: rounds[name].get(),
-            close=lambda: asyncio.sleep(0),
+            close=lambda **_: asyncio.sleep(0),
             held=held,
             round_trip_s=round_trip_s,
         )

@@ -17,6 +17,7 @@ from failoverd.core.state.effects import Confirm
 from failoverd.effects.attempt import Attempt
 from failoverd.effects.confirm_primary import _history, _server_log, _switch_point
 from failoverd.effects.context import EffectContext, Node
+from failoverd.transport.budget import HostBudget
 from failoverd.transport.host import HostAnswer
 from failoverd.transport.postgres import SqlAddress
 from tests.support.builders import PG2
@@ -26,7 +27,7 @@ ADDRESS = SqlAddress("127.0.0.1", 1, "failoverd", "postgres", lambda: None)
 
 class Host:
     def __init__(self, *parents):
-        self.parents = parents
+        self.parents, self.budget = parents, HostBudget()
 
     async def call(self, verb, arguments, *, timeout_s, data=None):
         assert (verb, arguments["timeline"]) == ("history", "4")
@@ -71,5 +72,6 @@ async def test_log_is_quoted_only_if_it_shows_this_promotion(timeline, is_quoted
         fields = {"line_b64": [base64.b64encode(line.encode()).decode() for line in lines]}
         return HostAnswer(Outcome.OK, 0, fields, CommandRun(PG2, verb, "", 0.1, 0))
 
-    quoted, why_not = await _server_log(attempt_on(SimpleNamespace(call=call)), Timeline(timeline))
+    host = SimpleNamespace(call=call, budget=HostBudget())
+    quoted, why_not = await _server_log(attempt_on(host), Timeline(timeline))
     assert (quoted, bool(why_not)) == ((lines, False) if is_quoted else ((), True))

@@ -18,6 +18,7 @@ from failoverd.daemon.effect_runner import EffectRunner
 from failoverd.daemon.journaled_machine import EffectsToStart
 from failoverd.effects.context import JUST_NOW_S
 from failoverd.effects.freeze import SETTINGS, freeze
+from failoverd.transport.budget import HostBudget
 from failoverd.transport.host import HostAnswer
 from tests.support.builders import PG2
 from tests.support.fake_targets import world
@@ -33,6 +34,7 @@ class Standby:
 
     def __init__(self, *, hangs=False):
         self.asked, self.hangs, self.has_shell = 0, hangs, False
+        self.budget = HostBudget()
 
     def open_ahead(self, timeout_s):
         self.has_shell = True

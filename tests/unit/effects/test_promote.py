@@ -12,6 +12,7 @@ from failoverd.core.state.results import EffectFailed, Promoted, StillAlive
 from failoverd.effects import promote
 from failoverd.effects.attempt import Attempt, NotDone
 from failoverd.effects.context import EffectContext, Node
+from failoverd.transport.budget import HostBudget
 from failoverd.transport.host import HostAnswer
 from failoverd.transport.postgres import SqlAddress, SqlAnswer
 from tests.support.builders import PG1, PG2, proof
@@ -80,7 +81,7 @@ class ScriptedHost:
 
     def __init__(self, *answers):
         self.answers = list(answers)
-        self.acts = []
+        self.acts, self.budget = [], HostBudget()
 
     async def call(self, verb, arguments, *, timeout_s, data=None):
         assert timeout_s
