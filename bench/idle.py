@@ -18,6 +18,7 @@ Fails on a regression from the figure in bench/bounds.py, if its baseline was me
 from __future__ import annotations
 
 import argparse
+import contextlib
 import multiprocessing
 import os
 import re
@@ -25,7 +26,7 @@ import tempfile
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -144,32 +145,39 @@ def cpu_during(hosts: Sequence[Host], work: Callable[[], object]) -> tuple[Count
     return used_s, time.monotonic() - began
 
 
-def measure(setup: str, trials: int, seconds: float, build_lock, barrier) -> Measurement:
+@contextlib.contextmanager
+def lab_beside_others(barrier) -> Iterator[Lab]:
+    """Provide a lab, and keep the others from waiting at the barrier if it fails."""
     try:
         with (
             tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
             Lab.start(Path(directory)) as lab,
         ):
-            with build_lock:
-                cluster = SETUPS[setup](lab)
-            cluster.ledger.stop()
-            cluster.second_client.stop()
-            barrier.wait()
-            time.sleep(SETTLED_S)
-            used_s, elapsed_s, totals = Counter(), 0.0, []
-            for _ in range(trials):
-                trial_s, took_s = cpu_during(cluster.hosts, lambda: time.sleep(seconds))
-                used_s.update(trial_s)
-                elapsed_s += took_s
-                totals.append(trial_s.total() / took_s)
-            barrier.wait()
-            check_s = None
-            if isinstance(cluster, InstalledCluster):
-                assert is_armed(cluster), cluster.evidence()
-                check_s = cpu_of_check_s(cluster, used_s.total() / elapsed_s)
+            yield lab
     except BaseException:
         barrier.abort()
         raise
+
+
+def measure(setup: str, trials: int, seconds: float, build_lock, barrier) -> Measurement:
+    with lab_beside_others(barrier) as lab:
+        with build_lock:
+            cluster = SETUPS[setup](lab)
+        cluster.ledger.stop()
+        cluster.second_client.stop()
+        barrier.wait()
+        time.sleep(SETTLED_S)
+        used_s, elapsed_s, totals = Counter(), 0.0, []
+        for _ in range(trials):
+            trial_s, took_s = cpu_during(cluster.hosts, lambda: time.sleep(seconds))
+            used_s.update(trial_s)
+            elapsed_s += took_s
+            totals.append(trial_s.total() / took_s)
+        barrier.wait()
+        check_s = None
+        if isinstance(cluster, InstalledCluster):
+            assert is_armed(cluster), cluster.evidence()
+            check_s = cpu_of_check_s(cluster, used_s.total() / elapsed_s)
     shares = {consumer: s / elapsed_s for consumer, s in used_s.items()}
     return Measurement(shares, check_s, totals)
 

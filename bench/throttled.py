@@ -4,7 +4,7 @@ Three pairs on hosts that really boot run side by side: one that nobody watches,
 `failoverd setup` leaves it, and one under Patroni with its default settings. Each primary is
 throttled to the same share at the same time, under the lab's light client or a saturating pgbench.
 
-    python -m bench.throttled [--trials 3] [--seconds 60] [--shares 2,5] [--loads light]
+    python -m bench.throttled [--trials 3] [--seconds 40] [--shares 2,5] [--loads light]
                               [--only failoverd] [--profile] [--write FILE]
 
 `--profile` also prints which of the primary's processes used the CPU time.
@@ -19,7 +19,6 @@ import contextlib
 import itertools
 import re
 import statistics
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
@@ -34,7 +33,6 @@ from bench.unattended import FAILOVERD, PATRONI
 from tests.lab.harness.clusters.booted import BootedCluster
 from tests.lab.harness.clusters.installed import InstalledCluster
 from tests.lab.harness.hosts.server import APPLICATION_ROLE
-from tests.lab.harness.lab import Lab
 
 SETUPS = {
     idle.NOBODY: idle.unmonitored,
@@ -43,7 +41,7 @@ SETUPS = {
 }
 LIGHT, SATURATING = "light", "pgbench"
 CLIENTS, PROGRESS_FILE = 16, "/tmp/pgbench.log"
-REST_S = 20
+REST_S = 10
 """How long the hosts run unthrottled before each trial."""
 SAMPLE_EVERY_S = 2
 AMPLE_PERCENT = 10
@@ -137,31 +135,22 @@ def measure(
     setup: str, conditions: Sequence[Condition], seconds: int, build_lock, barrier
 ) -> Trials:
     trials: dict[Condition, list[Trial]] = {}
-    try:
-        with (
-            tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
-            Lab.start(Path(directory)) as lab,
-        ):
-            with build_lock:
-                cluster = SETUPS[setup](lab)
-                cluster.primary.sql(f"grant create on schema public to {APPLICATION_ROLE}")
-                cluster.monitor.run(["pgbench", "-i", "-q", pgbench_target(cluster)], timeout_s=120)
-            for condition in conditions:
-                if condition.load == SATURATING:
-                    for client in cluster.clients:
-                        client.stop()
-                if isinstance(cluster, InstalledCluster):
-                    cluster.wait_until(lambda: is_protected(cluster), 300, "all is well again")
-                barrier.wait()
-                time.sleep(REST_S)
-                trial = run_trial(cluster, condition, seconds, barrier)
-                trials.setdefault(condition, []).append(trial)
-                print(
-                    f"{condition.load}, {condition.percent} %, {setup}: {cell([trial])}", flush=True
-                )
-    except BaseException:
-        barrier.abort()
-        raise
+    with idle.lab_beside_others(barrier) as lab:
+        with build_lock:
+            cluster = SETUPS[setup](lab)
+            cluster.primary.sql(f"grant create on schema public to {APPLICATION_ROLE}")
+            cluster.monitor.run(["pgbench", "-i", "-q", pgbench_target(cluster)], timeout_s=120)
+        for condition in conditions:
+            if condition.load == SATURATING:
+                for client in cluster.clients:
+                    client.stop()
+            if isinstance(cluster, InstalledCluster):
+                cluster.wait_until(lambda: is_protected(cluster), 300, "all is well again")
+            barrier.wait()
+            time.sleep(REST_S)
+            trial = run_trial(cluster, condition, seconds, barrier)
+            trials.setdefault(condition, []).append(trial)
+            print(f"{condition.load}, {condition.percent} %, {setup}: {cell([trial])}", flush=True)
     return trials
 
 
@@ -209,7 +198,7 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--trials", type=int, default=3)
-    parser.add_argument("--seconds", type=int, default=60)
+    parser.add_argument("--seconds", type=int, default=40)
     parser.add_argument("--shares", default="25,10,5,2", help="percent of a core")
     parser.add_argument("--loads", default=f"{LIGHT},{SATURATING}")
     parser.add_argument("--only", choices=list(SETUPS), action="append", help="measure this column")
@@ -233,7 +222,11 @@ def main() -> None:
         for condition, (first, *_) in trials.items():
             print(f"\n{condition}, watched by {setup}:\n\n{idle.breakdown(first.profile)}")
     if options.write is not None:
-        write(options.write, f"{text}\n\nTrials: {options.trials}.", "throttled")
+        write(
+            options.write,
+            f"{text}\n\nTrials: {options.trials} of {options.seconds} s.",
+            "throttled",
+        )
     bounds.exit_on(missed_goals(results))
 
 
