@@ -13,7 +13,7 @@ STRAINED_S, STRAINED_ANSWERS, RECENT_ANSWERS = 0.04, 3, 6
 """A host at its CPU quota shows earlier: this many of the recent answers have this delay."""
 
 OVERLOADED_S = 0.4
-"""The lasting delay from which a host may not keep a lease, whose renewal takes four answers."""
+"""The delay from which a host may not keep a lease, whose renewal takes four answers."""
 
 REMEMBERED_S = 60.0
 LASTING_ANSWERS = 3
@@ -100,6 +100,10 @@ class Pace:
         return self.is_slow(now) and self._prompt_answers >= RECOVERY_ANSWERS
 
     def is_overloaded(self, now: Instant) -> bool:
+        """Return whether answers are very slow. If the server is strained, one such is enough."""
+        delays = (delay_s for at, delay_s in self._slow_answers if now - at < REMEMBERED_S)
+        if self.is_strained:
+            return max(delays, default=0.0) >= OVERLOADED_S
         return self.is_still_slow(now) and self.lasting_delay_s(now) >= OVERLOADED_S
 
     def interval_s(self, configured_s: float, now: Instant) -> float:

@@ -9,7 +9,7 @@
 # able to continue the server.
 
 RELEASE_WITHIN=200 # after this, a renewal ends the suspension too
-SUSPEND_LIMIT=600
+SUSPEND_LIMIT=600 STARVED_SUSPEND_LIMIT=3000
 
 is_suspended() { [ -n "$SUSPENDED_PIDS" ]; }
 
@@ -52,8 +52,11 @@ keep_suspended() {
 	! is_granted || [ "$((NOW - SUSPENDED))" -lt "$RELEASE_WITHIN" ] || return 1
 	# If the lease is extended but cannot be released, the server must not stay suspended for good.
 	if [ "$((NOW - SUSPENDED))" -ge "$SUSPEND_LIMIT" ]; then
-		[ "$PHASE" = armed ] || return 1
-		[ "$VOUCHED" -le "$SUSPENDED" ] || [ "$SPARED" = yes ] || return 1
+		if [ "$PHASE" = armed ]; then
+			[ "$VOUCHED" -le "$SUSPENDED" ] || [ "$SPARED" = yes ] || return 1
+		else # On a starved host, the peers' silence may be due to the host itself.
+			is_starved && [ "$((NOW - SUSPENDED))" -lt "$STARVED_SUSPEND_LIMIT" ] || return 1
+		fi
 	fi
 	read_stat "/proc/$SUSPENDED_POSTMASTER" && { [ "$STATE" = T ] || suspend_server; }
 }

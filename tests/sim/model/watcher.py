@@ -32,6 +32,8 @@ RELEASE_WITHIN_S = seconds("RELEASE_WITHIN")
 REQUEST_SHOWN_S = 0.5
 """A request that has not been repeated for this long has ended with its session."""
 SUSPEND_LIMIT_S = seconds("SUSPEND_LIMIT")
+STARVED_SUSPEND_LIMIT_S = seconds("STARVED_SUSPEND_LIMIT")
+STARVED_FOR_S = 10.0
 HOLD_SUFFIX = "_held"
 CLEAN_EVERY_S = 5.0
 CRASH_WAIT_S = seconds("CRASH_WAIT")
@@ -103,6 +105,7 @@ class Watcher:
     _crash_starts: int = 0
     _is_spared: bool = False
     _suspended: float = -math.inf
+    _stalled: float = -math.inf
     _refused: float = -math.inf
     _held: float = -math.inf
     _hold_checked: float = -math.inf
@@ -240,6 +243,7 @@ class Watcher:
     def _keep_lease(self) -> None:
         now = self.world.now
         if now - self._handled >= 2.0:
+            self._stalled = now
             self._suspend()
         if now - self._handled >= 2.0 or self._is_suspended:
             self._spare()
@@ -347,7 +351,9 @@ class Watcher:
             return
         now = self.world.now
         is_renewed = now - self.renewed < MISSED_AFTER_S
-        if now - self._suspended >= (RELEASE_WITHIN_S if is_renewed else SUSPEND_LIMIT_S):
+        is_starved = self.phase == "expired" and now - self._stalled < STARVED_FOR_S
+        limit_s = STARVED_SUSPEND_LIMIT_S if is_starved else SUSPEND_LIMIT_S
+        if now - self._suspended >= (RELEASE_WITHIN_S if is_renewed else limit_s):
             self._continue()
             return
         self.host.server.stopped = True

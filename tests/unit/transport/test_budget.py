@@ -59,6 +59,8 @@ def test_answers_that_one_stall_has_delayed_count_as_one():
 def test_overload_needs_several_slow_answers_and_is_forgotten():
     assert not paced(9, 9).is_overloaded(101.0)
     assert paced(9, 9, 9).is_overloaded(101.0)
+    assert paced(0.1, 0.1, 0.5).is_overloaded(101.0)
+    assert not paced(0.1, 0.1, 0.3).is_overloaded(101.0)
     assert not paced(9, 9, 9).is_overloaded(101.0 + REMEMBERED_S)
 
 

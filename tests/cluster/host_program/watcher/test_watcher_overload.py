@@ -144,6 +144,21 @@ async def test_peers_are_asked_again_after_a_stall_during_the_suspension(primary
     assert_continues(primary, standby, pid)
 
 
+async def test_starved_host_gets_more_time_to_reach_its_peers(primary, standby):
+    await arm(primary, standby, ttl=TTL_CS)
+    pid = postgres.postmaster_pid(primary.server)
+    with stalled_beyond_the_lease(primary):
+        postgres.stop(standby)
+    primary.wait_for_phase("expired")
+    until_cs = uptime_cs() + 2 * SUSPEND_LIMIT_CS
+    while uptime_cs() < until_cs:
+        with stalled(primary, lambda watcher: watcher.beat + 100):
+            assert state_of(pid) == "T"
+        primary.wait_for_beat(uptime_cs())
+    servers.start(standby)
+    assert_continues(primary, standby, pid)
+
+
 async def test_session_that_the_daemon_opened_during_the_stall_is_continued(primary, standby):
     pid = postgres.postmaster_pid(primary.server)
     async with session_of(primary.server, DAEMON_ROLE) as session:

@@ -331,8 +331,9 @@ class BootedCluster(LabCluster[PoweredServer]):
         for server in self.servers:
             parts += [f"--- {server.name}", *server.server_log_text.splitlines()[-25:]]
             if server.is_on:
-                journal = ["journalctl", "--no-pager", "-n", "15", "-u", server.service]
-                parts.append(server.run(journal, check=False).stdout)
+                journal = ["journalctl", "--no-pager", "-n", "15"]
+                for source in (["-u", server.service], ["-t", "failoverd-watcher"]):
+                    parts.append(server.run([*journal, *source], check=False).stdout)
         return "\n".join(parts)
 
     def stop(self) -> None:
