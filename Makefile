@@ -226,12 +226,12 @@ soak-once: .venv/ready ## run each soak action once (about three minutes)
 ##@ Benchmarks
 # Make applies no pattern rule to a phony target, so only those with a recipe are listed.
 .PHONY: bench bench-unattended bench-sites bench-storms bench-keeper bench-health bench-slots bench-scale
-.PHONY: bench-scale-once bench-once bench-throttled
+.PHONY: bench-scale-once bench-once
 
 PAGE ?= docs/performance.md
-BENCHMARKS := failover routes sites slots switchover restart salvage keeper add health idle scale production reboot storms unattended
+BENCHMARKS := failover routes sites slots switchover restart salvage keeper add health idle throttled scale production reboot storms unattended
 
-bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark at a time (root; about three hours on a quiet machine)
+bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark at a time (root; about four hours on a quiet machine)
 	$(MAKE) --keep-going --jobs 1 $(BENCHMARKS:%=bench-%)
 
 # A benchmark without a recipe of its own runs the module of the same name in bench/.
@@ -244,6 +244,7 @@ bench-production: ## outages and rejoins of a large, busy cluster, against Patro
 bench-add: ## time `failoverd add` against a plain pg_basebackup; updates docs/performance.md (root)
 bench-restart: ## compare the write outage of `failoverd restart` with a switchover's; updates docs/performance.md (root)
 bench-idle: ## measure the CPU cost of monitoring a healthy cluster, compared with Patroni; updates docs/performance.md (root)
+bench-throttled: ## commits of a primary with a fraction of a core, unwatched and against Patroni; updates docs/performance.md (root)
 bench-routes: ## outages through HAProxy, PgBouncer and a virtual IP; updates docs/performance.md (root)
 bench-salvage: ## measure WAL salvage time by standby lag; updates docs/performance.md (root)
 bench-switchover: ## measure the write outage of a switchover; updates docs/performance.md (root)
@@ -251,9 +252,6 @@ bench-switchover: ## measure the write outage of a switchover; updates docs/perf
 bench-unattended: .venv/ready ## measure the 13 unattended scenarios and a reboot, against Patroni; updates docs/performance.md (root; LABS=3)
 	$(BIN)/python -m bench.unattended --trials $(or $(TRIALS),5) --labs $(or $(LABS),3) --write $(PAGE)
 	$(MAKE) bench-reboot
-
-bench-throttled: .venv/ready ## commits of a primary with a fraction of a core, unwatched and against Patroni; writes nothing (root)
-	$(BIN)/python -m bench.throttled --trials $(or $(TRIALS),5)
 
 bench-sites: .venv/ready ## measure what a remote standby adds to a local failover; updates docs/performance.md (root)
 	$(BIN)/python -m bench.sites --trials $(or $(TRIALS),7) --write $(PAGE)

@@ -4,7 +4,7 @@ Three pairs on hosts that really boot run side by side: one that nobody watches,
 `failoverd setup` leaves it, and one under Patroni with its default settings. Each primary is
 throttled to the same share at the same time, under the lab's light client or a saturating pgbench.
 
-    python -m bench.throttled [--trials 3] [--seconds 40] [--shares 2,5] [--loads light]
+    python -m bench.throttled [--trials 3] [--seconds 30] [--shares 2,5] [--loads light]
                               [--only failoverd] [--profile] [--write FILE]
 
 `--profile` also prints which of the primary's processes used the CPU time.
@@ -108,7 +108,6 @@ def run_trial(cluster: BootedCluster, condition: Condition, seconds: int, barrie
         began = time.time()
         used_s, elapsed_s = idle.cpu_during([primary], watch)
         primary.limit_cpu(None)
-        assert cluster.promotions() == [], f"a failover at {condition}:\n{cluster.evidence()}"
     if is_saturated:
         commits = pgbench_commits(cluster.monitor.run(["cat", PROGRESS_FILE]).stdout, began)
     else:
@@ -144,11 +143,12 @@ def measure(
             if condition.load == SATURATING:
                 for client in cluster.clients:
                     client.stop()
-            if isinstance(cluster, InstalledCluster):
-                cluster.wait_until(lambda: is_protected(cluster), 300, "all is well again")
             barrier.wait()
             time.sleep(REST_S)
             trial = run_trial(cluster, condition, seconds, barrier)
+            if isinstance(cluster, InstalledCluster):
+                cluster.wait_until(lambda: is_protected(cluster), 300, "all is well again")
+            assert cluster.promotions() == [], f"a failover at {condition}:\n{cluster.evidence()}"
             trials.setdefault(condition, []).append(trial)
             print(f"{condition.load}, {condition.percent} %, {setup}: {cell([trial])}", flush=True)
     return trials
@@ -198,7 +198,7 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--trials", type=int, default=3)
-    parser.add_argument("--seconds", type=int, default=40)
+    parser.add_argument("--seconds", type=int, default=30)
     parser.add_argument("--shares", default="25,10,5,2", help="percent of a core")
     parser.add_argument("--loads", default=f"{LIGHT},{SATURATING}")
     parser.add_argument("--only", choices=list(SETUPS), action="append", help="measure this column")
