@@ -74,6 +74,8 @@ LATE_S = 20.0
 KILLED_WITHIN_S = 2.0
 """How long after that the host may still run the call, because its own limit is rounded up."""
 
+PING_EVERY_S = 1.0
+
 TURN_S = 70.0
 """How long routine work waits for its turn, besides its timeout. It outlasts the longest call."""
 
@@ -186,11 +188,18 @@ class Host(abc.ABC):
         self._in_lane[lane] = task
         task.add_done_callback(functools.partial(self._end_turn, lane, verb))
         await asyncio.wait({task}, timeout=began + timeout_s - self._monotonic())
-        if not task.done() and patience_s > timeout_s and self._is_delivered():
-            await asyncio.wait({task}, timeout=began + patience_s - self._monotonic())
+        await self._wait_while_up(task, began + patience_s)
         if task.done() and not task.cancelled():
             return task.result()
         return self._give_up(lane, Call(self._node, verb, arguments, ""), began)
+
+    async def _wait_while_up(self, task: asyncio.Task[HostAnswer], until: float) -> None:
+        """Wait for a late answer, but not from a host that is lost meanwhile."""
+        while (
+            not task.done() and self._is_delivered() and (left_s := until - self._monotonic()) > 0
+        ):
+            self._send_ping()
+            await asyncio.wait({task}, timeout=min(left_s, PING_EVERY_S))
 
     def _give_up(self, lane: Lane, call: Call, began: Instant) -> HostAnswer:
         self.budget.pace.note_timeout()
@@ -221,6 +230,9 @@ class Host(abc.ABC):
     def _is_delivered(self) -> bool:
         """Return whether the host has got the calls in progress, so that it is slow, not lost."""
         return True
+
+    def _send_ping(self) -> None:  # noqa: B027  # optional for subclasses
+        """Send something that the host's kernel must acknowledge, for `_is_delivered` to see."""
 
     def _note_overdue(self) -> None:  # noqa: B027  # optional for subclasses
         """Keep actions from waiting for whatever delays the calls in progress."""

@@ -266,6 +266,11 @@ class SshHost(Host):
     def _is_delivered(self) -> bool:
         return any(Wire(line.connection).is_delivered for line in self._open if line.calls)
 
+    def _send_ping(self) -> None:
+        for line in self._open:
+            if line.calls and not line.connection.is_closed():
+                line.connection.send_debug("")
+
     def _note_overdue(self) -> None:
         for line in self._open:
             line.is_overdue = bool(line.calls)

@@ -109,6 +109,15 @@ async def test_probe_that_a_lost_host_never_got_is_ended():
     assert host.running == 0
 
 
+async def test_patience_with_a_slow_host_ends_when_it_is_lost(monkeypatch):
+    monkeypatch.setattr("failoverd.transport.host.PING_EVERY_S", 0.01)
+    host = HeldHost()
+    host._send_ping = lambda: setattr(host, "_is_up", False)
+    call = host.call_in_turn("status", {}, timeout_s=0.02, lane=Lane.STATUS, patience_s=3600)
+    assert (await asyncio.wait_for(call, 10)).outcome is Outcome.TIMED_OUT
+    await host.close()
+
+
 async def test_routine_calls_take_turns_but_a_fence_and_a_suspicion_do_not_wait():
     host = HeldHost()
     routine = [host.call_in_turn(verb, {}, timeout_s=5) for verb in ("readiness", "rehearse")]
