@@ -65,6 +65,7 @@ clusters:
       max_per_day: 3
       cooldown_mode: strict             # strict | prefer_restart (fail over if no restart is possible)
       # max_unseen_writes: 10s          # limit an isolated primary's lost writes by time (docs/data-loss.md)
+      # max_commit_stall: 20s           # replace a primary that cannot commit for this long (docs/detection.md)
       restart: true                     # restart crashed servers where that is safe (docs/restarts.md)
       restart_without_standbys: false   # restart the primary even while a standby is unreachable
       on_crash: failover                # failover | restart

@@ -192,6 +192,11 @@ class Failover(Section):
     If it is set, `max_data_loss` limits only the replication lag at the last contact. Otherwise
     those writes are estimated from the peak WAL rate and count against `max_data_loss`.
     """
+    max_commit_stall: Annotated[Duration, at_least(10, "is too short", "10s")] | None = None
+    """How long applications may be unable to commit, for any cause, before a standby takes over.
+
+    It applies whatever `on_half_hung` and `on_unwritable` say (docs/detection.md).
+    """
     restart: bool = True
     """Restart crashed servers where that cannot create a second primary (docs/restarts.md)."""
     restart_without_standbys: bool = False

@@ -137,16 +137,17 @@ def _with_detected_settings(cluster: Cluster, name: NodeName, memory: Memory) ->
 def to_policy(cluster: Cluster, daemon: Daemon | None = None) -> Policy:
     """Convert a cluster's configuration to a Policy, in seconds and bytes."""
     failover, is_alone = cluster.failover, daemon and daemon.leadership.kind == "none"
-    converted = ("max_data_loss", "max_unseen_writes", "salvage_rate", "rto", "across_sites")
+    converted = ("max_data_loss", "max_unseen_writes", "max_commit_stall")
     return Policy(
         **_with_units(cluster.detection),
-        **_with_units(failover, but=converted),
+        **_with_units(failover, but=(*converted, "salvage_rate", "rto", "across_sites")),
         leaves_site=failover.across_sites == "automatic",
         synchronous_from_other_site=cluster.synchronous_from == "other_site",
         own_site=(daemon.site or "") if daemon and is_alone else "",
         nodes={NodeName(node): _node(cluster, node) for node in cluster.nodes},
         max_data_loss_bytes=failover.max_data_loss,
         max_unseen_writes_s=failover.max_unseen_writes,
+        max_commit_stall_s=failover.max_commit_stall,
         power_off_s=sum(
             (
                 rung.section.timeout

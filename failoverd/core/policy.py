@@ -192,6 +192,8 @@ class Policy:
     synchronous_from_other_site: bool = stored(False, added=True)
     own_site: str = stored("", added=True)
     """The site of this daemon and its keeper, or "" if it is unknown or other daemons can lead."""
+    max_commit_stall_s: float | None = stored(None, added=True)
+    """How long applications may be unable to commit before a standby takes over."""
 
     @property
     def threshold_s(self) -> float:

@@ -201,7 +201,9 @@ def suspect(
             else successor
         )
     if successor.diagnosis is not state.diagnosis:
-        return replace(successor, counted=state.counted or bool(state.would))
+        state = replace(successor, counted=state.counted or bool(state.would))
+        if ROW_OF[state.diagnosis].fails_over is not FailsOver.AT_ONCE:
+            return state
     if is_restarting_primary(machine, policy) or not _is_failover_due(state, machine, now, policy):
         busy_too_long = (
             state.diagnosis is Diagnosis.BUSY and now.monotonic - state.since >= policy.busy_limit_s

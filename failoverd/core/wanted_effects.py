@@ -23,6 +23,7 @@ from failoverd.core.failover.redirection import close_effects, pause_effects, re
 from failoverd.core.failover.salvage import (
     history_to_cross,
     known_end,
+    may_source_hang,
     received_by_source,
     timeline_of_source,
     timeline_to_skip,
@@ -119,6 +120,7 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
                 attempt=state.attempt,
                 received=received_by_source(state, machine, policy),
                 history=history_to_cross(state, machine),
+                may_hang=may_source_hang(state, machine),
             )
             return (salvage,)
         case states.Promoting(proof, candidate, position, loss, unsafe_slots=unsafe):
@@ -294,9 +296,11 @@ def fencing_effects(
         return (
             effects.Retire(state.retires, machine.epoch, machine.memory.timeline, state.attempt),
         )
+    incident = state.incident
     fence = effects.Fence(
-        state.primary, state.mode, machine.epoch, 0, state.wal_from, state.incident.keep_power_on
-    )
+        state.primary, state.mode, machine.epoch, 0, state.wal_from, incident.keep_power_on,
+        incident.is_forced,
+    )  # fmt: skip
     concurrent = freezes_beside_fence(state, machine)
     if not machine.promotion_requested:
         concurrent = (*unread, *concurrent)
@@ -318,7 +322,9 @@ def freezes_beside_fence(state: states.Fencing, machine: Machine) -> tuple[effec
         wanted = []
     else:
         dead_only = state.mode is effects.StopMode.DEAD_ONLY
-        to_freeze = state.standbys if dead_only else standbys_counted_on(state, machine)
+        # Behind a broken link, a standby would seem to stream long after a forced stop.
+        freezes_all = dead_only or state.incident.is_forced
+        to_freeze = state.standbys if freezes_all else standbys_counted_on(state, machine)
         restarted = restarted_for_slots(state)
         wanted = [node for node in state.standbys if node in to_freeze or node in restarted]
     freezable = machine.saved.keys() - machine.frozen.keys()

@@ -34,7 +34,11 @@ from failoverd.core.facts.dead_man import (
 from failoverd.core.facts.values import Instant
 from failoverd.core.facts.watcher_report import RELEASED, WatcherReport
 from failoverd.core.reconcile.dead_man_conditions import too_slow_text
-from failoverd.core.reconcile.dead_man_lease import arming_to_renew, is_worth_holding
+from failoverd.core.reconcile.dead_man_lease import (
+    arming_to_renew,
+    is_worth_holding,
+    skips_renewals,
+)
 from failoverd.core.state.events import DeadManLost
 from failoverd.daemon.poll_schedule import LoopLag, sleep_until_beat
 from failoverd.daemon.polling import WatchedCluster
@@ -132,6 +136,7 @@ class DeadManRenewal:
         watched = self._watched
         arming = arming_to_renew(watched.machine)
         may_renew = arming is not None and arming.node in watched.nodes
+        may_renew = may_renew and not skips_renewals(watched.machine, watched.policy)
         return arming if may_renew and self._is_leader else None
 
     @property
@@ -205,7 +210,10 @@ class DeadManRenewal:
         pace, now = node.address.budget.pace, clock.monotonic()
         if report.name == RELEASED or not pace.is_slow(now):
             return False
-        if report.is_starved and report.name in arming.names and pace.is_overloaded(now):
+        has_rule = self._watched.policy.max_commit_stall_s is not None
+        is_stalled = has_rule and self._watched.machine.memory.is_stalled
+        is_overloaded = pace.is_overloaded(now) and not is_stalled
+        if report.is_starved and report.name in arming.names and is_overloaded:
             why = too_slow_text(self._watched.machine)
             self._on_lost(DeadManLost(report.name, why, is_overloaded=True))
         current = self._arming
@@ -252,7 +260,10 @@ class DeadManRenewal:
             report = self._watched.machine.view.report(node.name)
             # The poll must be later than the failure, or a host that was just lost would count.
             self._failed_at = self._failed_at or clock.monotonic()
-            if report.writable and report.began_at > self._failed_at:
+            # On a lossy link, a poll that gets through says nothing about the renewals.
+            has_rule = self._watched.policy.max_commit_stall_s is not None
+            is_steady = not has_rule or self._watched.machine.memory.commit_stall is None
+            if report.writable and report.began_at > self._failed_at and is_steady:
                 self._note_unwatched(arming, clock.boottime())
 
     def _is_sql_merely_slow(self, node: Node) -> bool:

@@ -20,12 +20,12 @@ from dataclasses import dataclass, field
 from failoverd import clock
 from failoverd.clock import monotonic
 from failoverd.config.models import Configuration
-from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, FailsOver, is_slow_but_alive
+from failoverd.core.diagnosis.diagnosis import GONE, ROW_OF, Diagnosis, FailsOver, is_slow_but_alive
 from failoverd.core.diagnosis.starting_standby import is_starting
 from failoverd.core.diagnosis.stranded import is_stalled
 from failoverd.core.facts.cluster import SPOKE, Cause, Outcome
 from failoverd.core.facts.values import Instant, NodeName
-from failoverd.core.policy import Policy
+from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.rolling_restart import needs_boot_id
 from failoverd.core.state.jobs import RECORDED
 from failoverd.core.state.machine import Machine
@@ -164,19 +164,21 @@ class PollSchedule:
         if calm and _is_working_standby(machine, name):
             routine_s = max(routine_s, STREAMING_STANDBY_EVERY_S)
         self._stalled_polls = self._stalled_polls + 1 if is_stalled(report.server) else 0
-        host = not calm or (
+        in_doubt, is_primary = doubt or not calm, name == primary
+        is_stalled_primary = is_primary and machine.memory.is_stalled
+        tests_disk = not is_primary and _must_test_disks(machine, policy)
+        host = (not calm or tests_disk) or (
             self._is_host_due(name, now, machine, routine_s) and self._budget.may_look(now)
         )
-        in_doubt, is_primary = doubt or not calm, name == primary
         write_every_s = self._pace.interval_s(policy.write_check_interval_s, now)
-        if in_doubt or report.write.outcome is Outcome.TIMED_OUT:
+        if in_doubt or is_stalled_primary or report.write.outcome is Outcome.TIMED_OUT:
             write_every_s = 0.0
         write = policy.write_check and is_primary and soon - self._wrote_at >= write_every_s
         fresh_every_s = self._pace.interval_s(policy.fresh_interval_s, now)
         if not is_primary:  # A new connection costs ten times as much as a query on the open one.
             fresh_every_s = max(fresh_every_s, routine_s)
-        elif not all(report.heard for report in machine.view.daemons.values()):
-            fresh_every_s = 0.0  # Another daemon cannot reach the primary and needs our report.
+        elif is_stalled_primary or not all(r.heard for r in machine.view.daemons.values()):
+            fresh_every_s = 0.0  # Another daemon that cannot reach the primary needs our report.
         # A poll that starts slightly early must not skip the probe.
         fresh = now - self._fresh_at >= fresh_every_s - policy.interval_s / 2
         if host:
@@ -195,6 +197,9 @@ class PollSchedule:
             timeout_s=policy.timeout_s,
             commits_may_wait=is_primary
             and bool(policy.synchronous_managed or machine.memory.promise),
+            may_write=policy.write_check and is_primary,
+            is_stalled=is_stalled_primary,
+            tests_disk=tests_disk,
             is_wal_needed=write and bool(machine.jobs.keys() - {primary}),
             explains_stall=host and _needs_stall_explained(machine, name),
             explains_failed_start=name in machine.restarts and machine.restarts[name].has_failed,
@@ -240,6 +245,13 @@ def poll_interval_s(pace: Pace, now: Instant, machine: Machine, policy: Policy) 
         return policy.interval_s
     slowdown = min(LONGEST_SLOWDOWN, math.ceil(pace.lasting_delay_s(now) / SLOW_S))
     return policy.interval_s * slowdown
+
+
+def _must_test_disks(machine: Machine, policy: Policy) -> bool:
+    """Return whether a stall may call for a failover, which a standby's disk could rule out."""
+    is_decided = machine.in_procedure or machine.diagnosis in GONE
+    may_act = policy.max_commit_stall_s is not None and policy.mode is not Mode.OBSERVE
+    return may_act and machine.memory.is_stalled and not is_decided
 
 
 def _is_primary_merely_slow(machine: Machine) -> bool:

@@ -15,6 +15,7 @@ from failoverd.effects.attempt import ROLE, Attempt
 from failoverd.effects.context import EffectContext
 from failoverd.transport.host_facts import timeline_history
 from failoverd.transport.postgres import SqlSession
+from failoverd.transport.write_check import DISK_FULL, WRITE_WITH_ROOM, commit_test_write
 
 DEFAULT_COMMIT_S = 1.0
 RETRY_S = 0.05
@@ -29,12 +30,7 @@ select pg_is_in_recovery() as in_recovery,
        pg_last_wal_replay_lsn()::text as replayed_lsn
 """
 
-LOCAL_WRITE = """
-begin;
-set local synchronous_commit = local;
-select pg_logical_emit_message(true, 'failoverd', 'confirm');
-commit
-"""
+LOCAL_WRITE = WRITE_WITH_ROOM.replace("'write check'", "'confirm'")
 
 DEFAULT_WRITE = "select pg_logical_emit_message(true, 'failoverd', 'confirm')"
 
@@ -72,10 +68,10 @@ async def _check_primary(effect: Confirm, attempt: Attempt, session: SqlSession)
     if timeline <= effect.old_timeline:
         return f"the server has not switched to a new timeline (it is on timeline {timeline})"
     runs.add_sql(node.name, "timeline and role", role.look, f"timeline {timeline}, not in recovery")
-    local = await session.run(LOCAL_WRITE, timeout_s=timeout_s)
-    runs.add_sql(node.name, "test write with synchronous_commit = local", local.look, "committed")
+    local = await commit_test_write(session, LOCAL_WRITE, timeout_s, lambda code: code == DISK_FULL)
+    runs.add_sql(node.name, "test write with synchronous_commit = local", local, "committed")
     if not local.ok:
-        return f"a test write failed ({local.look.outcome.words}: {local.look.detail})"
+        return f"a test write failed ({local.outcome.words}: {local.detail})"
     sync_blocked = effect.commits_wait
     if not sync_blocked:
         default = await session.row(DEFAULT_WRITE, timeout_s=DEFAULT_COMMIT_S)

@@ -176,11 +176,11 @@ async def _wait_for_expiry(expiry: Instant, effect: Fence, attempt: Attempt) -> 
     Raises NoProof if a silent host responds in the meantime, because `stop` is then better.
     """
     context = attempt.context
-    had_answered = (attempt.name, "stop") in attempt.runs.answered
+    had_answered = effect.is_forced or (attempt.name, "stop") in attempt.runs.answered
     unlogged = replace(attempt, runs=CommandLog())
 
     async def probe_server() -> None:
-        while effect.mode is not StopMode.FAST:
+        while effect.mode is not StopMode.FAST and not effect.is_forced:
             is_primary, _ = await asyncio.gather(
                 unlogged.answers_as_primary(), asyncio.sleep(LOOK_EVERY_S)
             )

@@ -158,12 +158,32 @@ def _time_before_dead_man_s(attempt: Attempt) -> float | None:
 
 
 async def _try_rung_in_time(rung: AnyRung, effect: Fence, attempt: Attempt) -> FenceProof:
+    if isinstance(rung, Stop) and effect.is_forced and rung is not attempt.node.rungs[-1]:
+        return await _stop_unless_hung(effect, attempt)
     is_slow = isinstance(rung, (Agent, OwnCommand))
     try:
         async with asyncio.timeout(_time_before_dead_man_s(attempt) if is_slow else None):
             return await _try_rung(rung, effect, attempt)
     except TimeoutError:
         raise NoProof("cancelled, to check the dead-man switch before it disarms itself") from None
+
+
+FORCED_STOP_S = 5.0
+"""How long `stop` may take on a stalled host before the next method. A lease lasts that long."""
+
+
+async def _stop_unless_hung(effect: Fence, attempt: Attempt) -> FenceProof:
+    """Try `stop`, which writes to a disk that may hang."""
+    context, arming = attempt.context, attempt.context.arming
+    has_switch = arming is not None and arming.can_prove
+    has_power = any(isinstance(rung, (Agent, OwnCommand)) for rung in attempt.node.rungs)
+    has_other_method = has_switch or (has_power and not effect.keep_power_on)
+    limit_s = FORCED_STOP_S + context.distance_allowance_s(attempt.name)
+    try:
+        async with asyncio.timeout(limit_s if has_other_method else None):
+            return await stop(effect, attempt)
+    except TimeoutError:
+        raise NoProof("the node's host did not stop it in time") from None
 
 
 async def _try_rung(rung: AnyRung, effect: Fence, attempt: Attempt) -> FenceProof:
@@ -196,6 +216,8 @@ def _needs_probe_first(rung: AnyRung, effect: Fence) -> bool:
 
     For a crashed server, the host program makes that check itself during `stop`.
     """
+    if effect.is_forced:
+        return False
     if isinstance(rung, Stop):
         return effect.mode is StopMode.IMMEDIATE
     return effect.mode is not StopMode.FAST
@@ -297,7 +319,7 @@ async def _has_recovered(effect: Fence, attempt: Attempt) -> bool:
 
     A crashed server is not probed here, because the host program checks it.
     """
-    was_unresponsive = effect.mode is StopMode.IMMEDIATE
+    was_unresponsive = effect.mode is StopMode.IMMEDIATE and not effect.is_forced
     return was_unresponsive and await attempt.answers_as_primary()
 
 

@@ -53,6 +53,9 @@ LIMIT_MARGIN = 1.5
 The suggestion is the estimated duration of the WAL copy multiplied by this factor.
 """
 
+STALLED_DISK_S = 1.5
+"""How long a stalled primary's host may take to show that its WAL can still be read."""
+
 FORK_POLL_S = 0.1
 FORK_STALL_S = 10.0
 """How long a standby's replay may stand still before the fork. It is woken at every poll."""
@@ -169,6 +172,8 @@ class _WalCopy:
     async def _read_source(self) -> WalOnDisk:
         if cached := self._cached_source_wal():
             return cached
+        if self._effect.may_hang:
+            return await self._read_unless_hung()
         last_probe = self._context.view.report(self._source.name).host.look
         if last_probe.outcome is Outcome.TIMED_OUT and self._effect.known_end is None:
             # A hung host must not hold up the failover for the whole time limit of the copy.
@@ -176,6 +181,17 @@ class _WalCopy:
             if facts is None:
                 raise _CopyFailed(f"{self._source.name}'s WAL was not read: {failure_text(answer)}")
         return await self._read(self._source, self._position, self._left_s)
+
+    async def _read_unless_hung(self) -> WalOnDisk:
+        """Read the source's WAL once, without the extra time that a slow host otherwise gets."""
+        name = self._source.name
+        try:
+            async with asyncio.timeout(STALLED_DISK_S + self._context.distance_allowance_s(name)):
+                return await self._read(self._source, self._position, STALLED_DISK_S)
+        except TimeoutError:
+            raise _CopyFailed(f"The WAL of {name} could not be read in time") from None
+        except _CopyFailed as failed:
+            raise _CopyFailed(str(failed)) from None
 
     async def _give_history(self) -> None:
         """Give the standby the history of the source's timeline if it needs that, and wake it."""

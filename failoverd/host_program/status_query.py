@@ -15,6 +15,9 @@ select (select system_identifier::text from pg_control_system()) as system_ident
          where pg_stat_get_backend_userid(id)
                not in (0, (select usesysid from pg_stat_get_activity(pg_backend_pid()))))
          as other_sessions,
+       r.next_xid,
+       (select string_agg(left(pg_xact_status((r.next_xid - back)::text::xid8), 1), '')
+          from generate_series(1, least(8, r.next_xid - 3)) back) as outcomes,
        clients.application_sessions, clients.has_watcher, clients.is_host_shutting_down,
        case when r.in_recovery
             then (select received_tli from pg_stat_get_wal_receiver())
@@ -79,9 +82,10 @@ select (select system_identifier::text from pg_control_system()) as system_ident
             then extract(epoch from clock_timestamp() - pg_last_xact_replay_timestamp())::float8
        end as replay_lag
   from (select pg_is_in_recovery() as in_recovery,
+               pg_snapshot_xmax(pg_current_snapshot())::text::int8 as next_xid,
                exists (select from pg_stat_get_wal_receiver() where pid is not null)
                  as has_receiver,
-               pg_has_role('pg_read_all_settings', 'usage') as reads_settings) r,
+               pg_has_role('pg_read_all_settings', 'usage') as reads_settings offset 0) r,
        (select count(*) filter (where not starts_with(application_name, 'failoverd'))::int
                  as application_sessions,
                bool_or(starts_with(application_name, 'failoverd_wa')
@@ -108,13 +112,19 @@ functions behind the views hide the same data from a role, but skip the joins fo
 Waiting commits are counted only if synchronous standbys are configured, or after a reload: an empty
 setting releases them only once the checkpointer has read it.
 
+`outcomes` has the initial of `committed`, `aborted` or `in progress` for the latest transactions.
+
 The watcher of the oldest host programs calls its session failoverd_dead_man. Any client can choose
 its application_name, so only a superuser can announce the host's shutdown.
 """
 
+STATUS_IN_MEMORY = STATUS.replace("system_identifier::text from pg_control_system()", "null")
+"""The status without the one column that is read from a file, for a server that cannot open any."""
+
 CATALOGS = r"""
 select case when current_setting('server_version_num')::int >= 150000 then
        (select sum(pg_stat_get_db_xact_rollback(oid))::int8 from pg_database) end as rollbacks,
+       (select max(age(datfrozenxid)) > 2000000000 from pg_database) as is_near_wraparound,
        case when not r.in_recovery then
        (select array_agg(datname::text order by datname)
           from pg_db_role_setting join pg_database on oid = setdatabase

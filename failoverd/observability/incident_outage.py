@@ -102,8 +102,9 @@ def _length(start: _Moment, end: _Moment) -> OutageLength:
 
 _SERVES_NO_CLIENT = frozenset({Diagnosis.CRASHED, Diagnosis.HUNG, Diagnosis.RECOVERING})
 """Diagnoses in which the primary fails for every client, not only for failoverd."""
-_SEEN_DOWN = _SERVES_NO_CLIENT | {Diagnosis.STOPPED, Diagnosis.BUSY, Diagnosis.UNWRITABLE}
-_SILENT = frozenset({Diagnosis.HUNG, Diagnosis.UNREACHABLE, Diagnosis.UNWRITABLE})
+_CANNOT_COMMIT = frozenset({Diagnosis.UNWRITABLE, Diagnosis.STALLED})
+_SEEN_DOWN = _SERVES_NO_CLIENT | _CANNOT_COMMIT | {Diagnosis.STOPPED, Diagnosis.BUSY}
+_SILENT = _CANNOT_COMMIT | {Diagnosis.HUNG, Diagnosis.UNREACHABLE}
 """Diagnoses of failures that only the next probe notices. Others end failoverd's session."""
 _UNSEEN = frozenset({Diagnosis.BLIND, Diagnosis.PARTITIONED})
 

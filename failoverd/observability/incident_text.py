@@ -129,6 +129,7 @@ _HAPPENED = {
     "hung": "hung",
     "half_hung": "stopped accepting connections",
     "unwritable": "could no longer write",
+    "stalled": "could no longer commit",
     "unreachable": "was unreachable",
     "recovering": "was recovering",
     "partitioned": "was unreachable from failoverd",

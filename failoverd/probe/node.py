@@ -84,6 +84,12 @@ class Attention:
     """Whether commits that wait for a standby can take all of the server's connections."""
     inspection_lane: Lane = Lane.ROUTINE
     """Where the routine host probe waits. Only a later round would report one that had to."""
+    may_write: bool = False
+    """Whether a write check that is not due may run, because commits seem to have stopped."""
+    is_stalled: bool = False
+    """Whether the primary cannot commit, so that its tests are not routine."""
+    tests_disk: bool = False
+    """Whether a standby's host tries a synced write, to show that it could take over."""
     is_wal_needed: bool = False
     """Whether the write check must write even on an idle primary, because a node is being repaired.
 
@@ -499,7 +505,8 @@ class NodeProbe:
             write_check=attention.write_check,
             fresh_due=attention.fresh or attention.in_doubt,
             is_primary=attention.is_primary,
-            is_routine=not (attention.in_doubt or attention.is_wal_needed),
+            is_routine=not (attention.in_doubt or attention.is_wal_needed or attention.is_stalled),
+            may_write=attention.may_write,
         )
 
     async def _probe_host(
@@ -511,6 +518,9 @@ class NodeProbe:
             is_needed = (lambda: True) if is_gentle else None
             return await self._host_report(attention, local_socket=True, is_socket_needed=is_needed)
         if not attention.host:
+            return None
+        if attention.tests_disk:
+            await self._begin_inspection(attention)
             return None
         began = since = self._monotonic()
         await asyncio.wait({sql}, timeout=HESITATION_S)
@@ -544,6 +554,7 @@ class NodeProbe:
             **self._arguments,
             **({"free_space": "yes"} if attention.is_primary else self._passfile_arguments()),
             **({"explain_stall": "yes"} if attention.explains_stall else {}),
+            **({"free_space": "test"} if attention.tests_disk else {}),
         }
         if not attention.in_doubt:
             arguments["safeguards"] = self._safeguards_stamp

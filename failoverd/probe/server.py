@@ -33,14 +33,15 @@ from failoverd.core.facts.reserved_names import MARKER_SLOT, TRIAL_LOGIN_NAME
 from failoverd.core.facts.sync_guarantee import SYNCHRONOUS
 from failoverd.core.facts.values import Instant, Lsn, SystemIdentifier, Timeline
 from failoverd.fast_replace import replace
-from failoverd.host_program.status_query import STATUS
+from failoverd.host_program.status_query import STATUS, STATUS_IN_MEMORY
+from failoverd.probe.activity import ActivityProbe
 from failoverd.probe.catalogs import CatalogProbe, find_lock_wait
 from failoverd.probe.commit_wait import sees_commit_wait
 from failoverd.probe.last_login import LastLogin
-from failoverd.probe.write_check import WriteCheck
 from failoverd.transport.budget import MOST_UNANSWERED, Purpose
 from failoverd.transport.error_outcomes import CANNOT_CONNECT_NOW
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
+from failoverd.transport.write_check import WriteCheck
 
 COLLATIONS = """
 select string_agg(collname || ' ' || pg_collation_actual_version(oid), ', ' order by collname)
@@ -103,6 +104,7 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
         has_watcher=bool(row.get("has_watcher")),
         is_host_shutting_down=bool(row.get("is_host_shutting_down")),
         read_only=row["read_only"] and not row["in_recovery"],
+        is_near_wraparound=bool(row.get("is_near_wraparound")),
         read_only_databases=tuple(row.get("read_only_databases") or ()),
         receiver=_receiver(receiver) if readable else None,
         receiver_readable=readable,
@@ -231,6 +233,9 @@ QUICK_TRIALS = 5
 SLOW_LOGIN_S = 30.0
 """How long the test of a new connection may take on a slow server."""
 
+EXTRA_TEST_EVERY_S = 5.0
+"""How often a login and a write may be tested early, because commits seem to have stopped."""
+
 LATE_ROUNDS = 3
 """For how many rounds a slow server's session is awaited before a new one replaces it."""
 
@@ -254,7 +259,9 @@ class SqlProbe:
         self._last_login = LastLogin(address)
         self._status: Mapping[str, Any] = {}
         """The row of the latest successful status query."""
-        self._catalogs = CatalogProbe()
+        self._catalogs, self._activity = CatalogProbe(), ActivityProbe()
+        self._new_session: SqlSession | None = None
+        """The session of this round's test login, until the write check has had it."""
         self.has_answered = False
         """Whether the status query has been answered in the current round."""
         self._lock_wait: LockWait | None = None
@@ -296,12 +303,13 @@ class SqlProbe:
         fresh_due: bool,
         is_primary: bool = True,
         is_routine: bool = False,
+        may_write: bool = False,
     ) -> SqlRound:
         """Query the persistent session and test a new connection, each within `timeout_s`.
 
         A new connection is not tested in every round. In between, the previous test's result is
         reused, as long as the persistent session works. A routine round spares an idle server the
-        login and the write.
+        login and the write. With `may_write`, both are tested at once if commits have stopped.
 
         A smart shutdown waits for the persistent session, and shows only in a refused connection.
         So one is tested when the other sessions have ended, and its refusal ends ours too.
@@ -333,17 +341,20 @@ class SqlProbe:
             raise
         finally:
             self._connecting = self._ends_at = None
-        if connected is not None:
-            held, server = await self._use_connection(
-                connected, held, server, earlier_status, timeout_s, is_routine=is_routine
-            )
-        if server is not None and (connected or self._lock_wait):
+        write, earlier_fresh = NOT_TRIED, self._last_fresh
+        try:
+            if connected is not None:
+                held, server = await self._use_connection(
+                    connected, held, server, earlier_status, timeout_s, is_routine=is_routine
+                )
+            is_early = may_write and self._have_commits_stopped()
+            if (write_check or is_early) and server is not None and not server.in_recovery:
+                write = await self._write(timeout_s, is_routine=is_routine and not is_early)
+        finally:
+            self._end_test_login()
+        if server is not None and (self._last_fresh is not earlier_fresh or self._lock_wait):
             server = await self._with_lock_wait(server, timeout_s)
-        write = NOT_TRIED
-        if write_check and self._write_check and server is not None and not server.in_recovery:
-            write = await self._write_check.run(timeout_s, is_routine=is_routine)
-        if server is not None and server.settings_loaded != self._settings_loaded:
-            server = await self._with_settings(server, timeout_s)
+        server = server and await self._with_settings(server, timeout_s)
         is_trial_due = is_primary and (fresh_due or self._failed_trials < QUICK_TRIALS)
         if server is not None and server.may_skip_wait and is_trial_due and self._works(write):
             server = await self._after_trial_commits(server, timeout_s)
@@ -378,7 +389,9 @@ class SqlProbe:
             renewed = f"monitoring session opened ({held.detail or 'first connection'})"
             held = replace(fresh, detail=renewed) if fresh.ok else held
         elif session is not None:
-            await self._end_test_login(session, timeout_s, is_routine=is_routine)
+            self._new_session = session
+            if is_routine:
+                await self._last_login.read_logging(session, timeout_s)
         self._last_fresh = fresh
         return held, server
 
@@ -433,16 +446,33 @@ class SqlProbe:
         if self._was_unused and self.held and self._last_fresh.code == CANNOT_CONNECT_NOW:
             self.held.terminate()
 
-    async def _end_test_login(
-        self, session: SqlSession, timeout_s: float, *, is_routine: bool
-    ) -> None:
-        try:
-            if is_routine:
-                await self._last_login.read_logging(session, timeout_s)
-        finally:
-            # This still sends the Terminate message. Unlike `close`, it does not wake the daemon
-            # again when the backend has exited.
-            session.terminate()
+    def _end_test_login(self) -> None:
+        # This still sends the Terminate message. Unlike `close`, it does not wake the daemon again
+        # when the backend has exited.
+        if self._new_session is not None:
+            self._new_session.terminate()
+        self._new_session = None
+
+    def _have_commits_stopped(self) -> bool:
+        now = self._monotonic()
+        rest_s = self._address.budget.pace.interval_s(EXTRA_TEST_EVERY_S, now)
+        return self._activity.calls_for_test(now, rest_s)
+
+    async def _write(self, timeout_s: float, *, is_routine: bool) -> Look:
+        """Run the write check in a new session if possible, so that the status stays readable."""
+
+        async def writer() -> SqlSession | None:
+            is_slow = self._address.budget.pace.is_lagging(self._monotonic())
+            if self._new_session is None and self._last_fresh.ok and not is_slow:
+                self._last_fresh, self._new_session = await self._open_session(timeout_s)
+            is_hanging = self._last_fresh.outcome is Outcome.TIMED_OUT
+            return self._new_session or (None if is_hanging else self.held)
+
+        if self._write_check is None:
+            return NOT_TRIED
+        return await self._write_check.run(
+            timeout_s, writer, is_routine=is_routine, do_writes_abort=self._activity.do_writes_abort
+        )
 
     def _needs_login(self) -> bool:
         is_working = self._last_fresh.ok and self.held is not None
@@ -501,11 +531,11 @@ class SqlProbe:
         )
 
     async def _with_settings(self, server: ServerFacts, timeout_s: float) -> ServerFacts:
-        """Add the results of the query `SETTINGS` to the server's facts.
+        """Add the results of the query `SETTINGS` to the server's facts, after a reload.
 
         If the query fails, the next poll tries again.
         """
-        if self.held is None:
+        if self.held is None or server.settings_loaded == self._settings_loaded:
             return server
         answer = await self.held.row(SETTINGS, timeout_s=timeout_s)
         if answer.ok:
@@ -581,6 +611,8 @@ class SqlProbe:
         while answer.sqlstate == LOCK_NOT_AVAILABLE and answer.look.ended_at < until:
             await asyncio.sleep(timeout_s / 10)
             answer = await session.again(STATUS, timeout_s=timeout_s / 2)
+        if answer.look.outcome is Outcome.FAILING and session is self.held:
+            return answer.look, await self._status_in_memory(session, timeout_s)
         if not answer.ok:
             return answer.look, None
         self.has_answered = True
@@ -590,7 +622,21 @@ class SqlProbe:
             if not await update(session, answer.row, sent_at, timeout_s, is_due=reads_catalogs):
                 self._last_login.forget()  # Logins may need that catalog too.
         self._status = {**answer.row, **self._catalogs.row}
-        return answer.look, server_facts(self._status, sent_at)
+        return answer.look, self._parse(self._status, sent_at)
+
+    async def _status_in_memory(self, held: SqlSession, timeout_s: float) -> ServerFacts | None:
+        """Return the facts of a server that cannot read its files. Its sessions may commit."""
+        sent_at = self._monotonic()
+        answer = await held.again(STATUS_IN_MEMORY, timeout_s=timeout_s)
+        identity = {"system_identifier": self._status["system_identifier"]}
+        return (
+            self._parse({**self._status, **answer.row, **identity}, sent_at) if answer.ok else None
+        )
+
+    def _parse(self, row: Mapping[str, Any], sent_at: Instant) -> ServerFacts:
+        server = server_facts(row, sent_at)
+        activity = self._activity.update(row, server)
+        return server if activity is None else replace(server, activity=activity)
 
     def _hold(self, session: SqlSession, since: Instant) -> None:
         if self._held is not None:

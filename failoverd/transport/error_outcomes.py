@@ -1,7 +1,7 @@
 """Classify SQL, SSH and operating system errors by what they reveal about the server.
 
 A well-formed response from PostgreSQL normally shows that the server is alive. The exceptions are
-the errors of a failing server: 53100, 58xxx, XX, and 42501 from a disk that became read-only.
+the errors of a failing server: 53100, 58xxx, XX, and 42501 for a file that it cannot open.
 
 Some errors are faults on our side: an unreadable file or certificate, a lack of file descriptors,
 or a local network failure. A node whose name has no address is unreachable instead, because the
@@ -149,27 +149,29 @@ def _server_error_outcome(error: asyncpg.PostgresError, *, connecting: bool) -> 
         # This works only for English messages. An open session or the host is more reliable.
         shutting_down = "shutting down" in str(error)
         return Outcome.SHUTTING_DOWN if shutting_down else Outcome.STARTING_UP
-    if state == "42501" and _disk_is_read_only(error, connecting=connecting):
+    if state == "42501" and not _lacks_privilege(error, connecting=connecting):
         return Outcome.FAILING
     matches = (outcome for prefix, outcome in _BY_SQLSTATE if state.startswith(prefix))
     return next(matches, Outcome.REJECTED)
 
 
-def _disk_is_read_only(error: asyncpg.PostgresError, *, connecting: bool) -> bool:
-    """Return whether error 42501 means a read-only disk (EROFS, EACCES), not a missing privilege.
+def _lacks_privilege(error: asyncpg.PostgresError, *, connecting: bool) -> bool:
+    """Return whether error 42501 means a missing privilege, not a file that cannot be opened.
 
-    Messages may be translated, so the two are distinguished by the server's source file. Source:
-    errcode_for_file_access in src/backend/utils/error/elog.c; the CONNECT privilege is checked in
-    utils/init/postinit.c.
+    Messages may be translated, so the two are distinguished by the server's source file. Any file
+    can report EACCES or EROFS, but few check privileges. A pooler's error names none. Source:
+    errcode_for_file_access in src/backend/utils/error/elog.c.
     """
     source_file = getattr(error, "server_source_filename", None)
-    if source_file in _CHECKS_RIGHTS:
-        return False
-    return connecting or source_file in _READS_FILES or "Read-only file system" in str(error)
+    if source_file is None:
+        return not connecting and "Read-only file system" not in str(error)
+    return source_file in _CHECKS_RIGHTS
 
 
-_CHECKS_RIGHTS = frozenset({"postinit.c", "miscinit.c", "aclchk.c", "guc.c", "variable.c"})
-_READS_FILES = frozenset({"fd.c", "md.c", "slru.c", "xlog.c", "relmapper.c"})
+_CHECKS_RIGHTS = frozenset({
+    "postinit.c", "miscinit.c", "aclchk.c", "acl.c", "guc.c", "guc_funcs.c", "variable.c",
+    "utility.c", "slot.c", "slotfuncs.c", "signalfuncs.c", "genfile.c", "user.c", "walsender.c",
+})  # fmt: skip
 
 
 def _outcome_of_lost_connection(error: asyncpg.PostgresError, *, connecting: bool) -> Outcome:

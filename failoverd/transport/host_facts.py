@@ -84,6 +84,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             logins_wait=answer.field("logins_wait") == "yes",
             lock_wait=_lock_wait_in(answer),
             wal_written=answer.number("wal_written"),
+            has_disk_fault=answer.field("disk_fault") == "yes",
         )
     except (ValueError, LookupError):
         return None

@@ -18,8 +18,8 @@ from failoverd.effects.prepare_primary import CHECKPOINT, SLOTS
 from failoverd.effects.promote import EXPIRES, GUARDED, READERS, TERMINATE
 from failoverd.host_program.status_query import STATUS, WHOLE_STATUS
 from failoverd.probe.server import server_facts
-from failoverd.probe.write_check import WRITE_CHECK
 from failoverd.transport.postgres import SqlAddress, connect
+from failoverd.transport.write_check import WRITE_CHECK
 from tests.cluster.harness import servers
 
 pytestmark = pytest.mark.long

@@ -22,6 +22,7 @@ DOCS = Path(__file__).parents[2] / "docs"
 
 WHEN = {
     "never": "never",
+    "at_once": "at once",
     "after_two_looks": "after two probes, or after the threshold if one was inconclusive",
     "after_threshold": "after the threshold",
     "after_recovery_limit": "after `detection.recovery_limit`",

@@ -29,6 +29,7 @@ from tests.sim.model.plan import (
     RECOVERY_SEEDS,
     SHUTDOWN_SEEDS,
     SITE_SEEDS,
+    STALL_SEEDS,
     Plan,
 )
 from tests.sim.scenarios.catalog import scenarios
@@ -171,6 +172,7 @@ def seeds_of(number: int) -> tuple[int, ...]:
         (SITE_SEEDS, 5),
         (SHUTDOWN_SEEDS, 25),
         (OVERLOAD_SEEDS, 10),
+        (STALL_SEEDS, 10),
     )
     return tuple(first + number // period for first, period in periods if number % period == 0)
 

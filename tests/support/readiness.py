@@ -146,7 +146,11 @@ def healthy() -> Survey:
     primary, standby = replace(primary, host=hosts[PG1]), replace(standby, host=hosts[PG2])
     target = TargetName("haproxy")
     policy = replace(
-        POLICY, can_rejoin=True, targets={target: TargetPolicy()}, dead_man=DeadManPolicy(5.0)
+        POLICY,
+        can_rejoin=True,
+        targets={target: TargetPolicy()},
+        dead_man=DeadManPolicy(5.0),
+        max_commit_stall_s=20.0,
     )
     calibration = Calibration("b", "postgres", "1:2", 4, "1699990000")
     memory = replace(
@@ -156,7 +160,7 @@ def healthy() -> Survey:
         installations={PG1: FOUND},
     )
     agent = RungTiming("agent", 2.0, "/usr/sbin/fence_ipmilan")
-    means = FailoverTiming((RungTiming("stop"), agent), rto_s=20.0)
+    means = FailoverTiming((RungTiming("stop"), agent), rto_s=60.0)
     fine = look(Outcome.OK, story.at)
     reached = Verification(Reach.VERIFIED, "a connection reaches pg1")
     return Survey(

@@ -15,14 +15,12 @@ from failoverd.core.commands.applied import Applied
 from failoverd.core.commands.command_line import as_command
 from failoverd.core.commands.refusals import IN_PROGRESS, OBSERVE_MODE, paused_message
 from failoverd.core.diagnosis.diagnosis import (
-    OVERRIDABLE,
-    Diagnosis,
+    UNKNOWN_PRIMARY,
     PrimaryView,
     describe,
     diagnose,
     is_heard_by_others,
 )
-from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.values import Now
 from failoverd.core.failover.displaced import is_displaced
 from failoverd.core.failover.election import Election
@@ -34,9 +32,11 @@ from failoverd.core.failover.preconditions import (
     why_nobody_is_promoted,
 )
 from failoverd.core.failover.presumed_primary import unconfirmed_rivals
+from failoverd.core.failover.stalled_primary import with_stall_terms
 from failoverd.core.failover.switchover import no_such_node
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state import events
+from failoverd.core.state.effects import StopMode
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, Fencing, Incident, Paused, Settling, Starting
 
@@ -73,12 +73,7 @@ def refuse_failover(
     if policy.mode is Mode.OBSERVE:
         return OBSERVE_MODE
     diagnosis = diagnose(machine.view, machine.memory, policy)
-    # A server that returns a fatal error is reachable, so rule 4 does not protect it.
-    is_failing = machine.primary_report.fresh.outcome is Outcome.FAILING
-    is_unclear = diagnosis is Diagnosis.UNCLEAR and (
-        is_failing or not is_primary_heard_by_others(machine, policy)
-    )
-    if diagnosis not in OVERRIDABLE and not is_unclear:
+    if diagnosis in UNKNOWN_PRIMARY or is_displaced(machine):
         way_out = ". For the next step: failoverd status" if is_displaced(machine) else ""
         return describe(machine.memory.primary, diagnosis) + way_out
     return refuse_for_rivals(machine, policy) or _refuse_failover_loss(machine, command, policy)
@@ -159,8 +154,9 @@ def apply_failover(
     machine, command = restore.going_back(machine, command)
     incident, pending = _ordered_incident(machine, command, policy), pending_fence(machine)
     if pending is not None:
-        standbys = machine.standbys(policy)
+        incident, standbys = with_stall_terms(incident, machine, policy), machine.standbys(policy)
+        mode = StopMode.IMMEDIATE if incident.is_forced else pending.mode
         return machine, replace(
-            pending, incident=incident, standbys=standbys, attempt=pending.attempt + 1
+            pending, incident=incident, mode=mode, standbys=standbys, attempt=pending.attempt + 1
         )
     return machine, start_failover(incident, machine, now, policy)

@@ -120,7 +120,8 @@ def apply_ack(machine: Machine, *_: object) -> Applied:
         if restart.phase is not RestartPhase.GAVE_UP
     }
     machine = replace(machine, memory=replace(machine.memory, archive_gaps=frozenset()))
-    return replace(machine, last_confirmed=None, failovers=(), restarts=restarts), after
+    machine = replace(machine, last_confirmed=None, failovers=(), stall_failover_at=None)
+    return replace(machine, restarts=restarts), after
 
 
 def apply_maintenance(

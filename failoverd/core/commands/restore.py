@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from failoverd.core.commands.applied import Applied
 from failoverd.core.diagnosis.calibration import same_start
-from failoverd.core.diagnosis.diagnosis import OVERRIDABLE
+from failoverd.core.diagnosis.diagnosis import UNKNOWN_PRIMARY, Diagnosis
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
 from failoverd.core.diagnosis.restored_primary import with_former_history
 from failoverd.core.facts.cluster import ControlState, Guard, Outcome
@@ -257,7 +257,8 @@ def why_not_to_go_back(machine: Machine, command: events.OperatorFailover) -> st
             " and keep it from starting at boot (docs/major-upgrade.md), then: failoverd"
             f' confirm-fenced {shell_word(report.name)} --reason "..."'
         )
-    can_fence = machine.diagnosis in OVERRIDABLE and report.host.look.ok
+    is_unknown = machine.diagnosis in (None, Diagnosis.MISCONFIGURED, Diagnosis.UNCLEAR)
+    can_fence = report.host.look.ok and not (is_unknown or machine.diagnosis in UNKNOWN_PRIMARY)
     if machine.is_held and machine.looked_at and not can_fence:
         if report.heard:
             return f"{report.name} is running. Stop it first"

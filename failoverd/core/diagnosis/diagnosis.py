@@ -39,6 +39,7 @@ from failoverd.core.facts.cluster import (
     NodeReport,
     Outcome,
 )
+from failoverd.core.facts.commits import SLOW_COMMIT_S
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.facts.sync_guarantee import SYNCHRONOUS
 from failoverd.core.facts.values import Instant
@@ -140,6 +141,11 @@ def misconfigured(view: PrimaryView) -> bool:
     return view.primary.serves and view.primary.write.outcome is Outcome.MISCONFIGURED
 
 
+def stalled(view: PrimaryView) -> bool:
+    stall = view.memory.commit_stall
+    return stall is not None and stall.is_due and not (hung(view) or unreachable(view))
+
+
 def read_only(view: PrimaryView) -> bool:
     server = view.primary.server
     return view.primary.serves and server is not None and server.read_only
@@ -157,8 +163,17 @@ def waits_without_receiver(primary: NodeReport) -> bool:
     return not any(sender.sync_state in SYNCHRONOUS for sender in server.senders)
 
 
+def has_write_failed(primary: NodeReport, policy: Policy) -> bool:
+    write = primary.write
+    is_slow = write.ok and write.ended_at - write.began_at > max(SLOW_COMMIT_S, policy.timeout_s)
+    return is_slow or write.outcome in WRITE_FAILURES
+
+
 def unwritable(view: PrimaryView) -> bool:
-    return view.primary.serves and view.primary.write.outcome in WRITE_FAILURES
+    """Return whether the test write has failed, or was too slow to end a stall."""
+    primary = view.primary
+    is_slow = view.memory.is_stalled and has_write_failed(primary, view.policy)
+    return primary.serves and (is_slow or primary.write.outcome in WRITE_FAILURES)
 
 
 def healthy(view: PrimaryView) -> bool:
@@ -287,6 +302,8 @@ def hung(view: PrimaryView) -> bool:
     facts = view.host
     if facts is None or not facts.processes or not sql_is_silent(view) or still_works(view):
         return False
+    if view.policy.max_commit_stall_s is not None and "D" in dict(facts.processes).values():
+        return False  # A stall of the disk may be brief, and has its own limit.
     orphans = not facts.listener and facts.postmaster_pid not in dict(facts.processes)
     return connections_hang(view) or orphans
 
@@ -322,6 +339,7 @@ class Diagnosis(enum.StrEnum):
     SPLIT_BRAIN = "split_brain"
     DEMOTED = "demoted"
     MISCONFIGURED = "misconfigured"
+    STALLED = "stalled"
     HEALTHY = "healthy"
     READ_ONLY = "read_only"
     SYNC_BLOCKED = "sync_blocked"
@@ -341,6 +359,7 @@ class FailsOver(enum.StrEnum):
     """Whether, and when, a diagnosis calls for failover."""
 
     NEVER = "never"
+    AT_ONCE = "at_once"
     AFTER_TWO_LOOKS = "after_two_looks"
     AFTER_THRESHOLD = "after_threshold"
     AFTER_RECOVERY_LIMIT = "after_recovery_limit"
@@ -380,6 +399,8 @@ ROWS: tuple[Row, ...] = (
         "cannot be monitored",
         "the role, password, address or certificate is wrong, or the server belongs to another"
         " cluster"),
+    Row(Diagnosis.STALLED, stalled, FailsOver.AT_ONCE,
+        "cannot commit", "logins or commits have kept failing for `failover.max_commit_stall`"),
     Row(Diagnosis.HEALTHY, healthy, FailsOver.NEVER,
         "is healthy"),
     Row(Diagnosis.READ_ONLY, read_only, FailsOver.NEVER,
@@ -494,14 +515,8 @@ SEEN_DEAD = frozenset({Diagnosis.CRASHED, Diagnosis.STOPPED})
 
 GONE = SEEN_DEAD | {Diagnosis.HUNG, Diagnosis.UNREACHABLE}
 
-OVERRIDABLE = (
-    FINE | GONE | {Diagnosis.UNWRITABLE, Diagnosis.BUSY, Diagnosis.RECOVERING, Diagnosis.HALF_HUNG}
-)
-"""The diagnoses of the primary under which an operator may start a failover.
-
-That is never allowed if others can still reach the primary while failoverd cannot (rule 4), or if
-failoverd cannot observe the cluster at all.
-"""
+UNKNOWN_PRIMARY = frozenset({Diagnosis.BLIND, Diagnosis.SPLIT_BRAIN, Diagnosis.DEMOTED})
+"""Diagnoses in which failoverd cannot be sure which node has the latest commits."""
 
 
 def past_threshold(memory: Memory, policy: Policy, now: Instant) -> bool:
@@ -555,8 +570,8 @@ def calls_for_failover(
     """
     lasted = now - max(suspect_since, memory.seen_since)
     match ROW_OF[diagnosis].fails_over:
-        case FailsOver.NEVER:
-            return False
+        case FailsOver.NEVER | FailsOver.AT_ONCE as condition:
+            return condition is FailsOver.AT_ONCE
         case FailsOver.AFTER_TWO_LOOKS | FailsOver.AFTER_THRESHOLD:
             return past_threshold(memory, policy, now)
         case FailsOver.AFTER_RECOVERY_LIMIT:

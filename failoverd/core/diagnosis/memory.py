@@ -115,6 +115,29 @@ class Doubt:
         return self.began_at if self.previous_began_at is None else self.previous_began_at
 
 
+CERTAIN_STALL_S = 3.0
+"""How long a stall must last before it is reported, or changes the probes and the fence."""
+
+
+@dataclass(frozen=True, slots=True)
+class CommitStall:
+    """A period in which applications have mostly been unable to commit (commit_stall.py)."""
+
+    since: Instant
+    seen_at: Instant
+    worked_s: float = 0.0
+    """For how much of the period the primary has worked."""
+    works_since: Instant | None = None
+    unfit_at: Instant | None = None
+    """When every standby was last seen to be full or stalled too."""
+    is_due: bool = False
+    """Whether the stall calls for a failover now."""
+
+    @property
+    def lasted_s(self) -> float:
+        return self.seen_at - self.since
+
+
 @dataclass(frozen=True, slots=True)
 class Outage:
     """A period in which the primary has not been seen to work. A time is None if it is unknown."""
@@ -284,6 +307,7 @@ class Memory:
     )
     doubt: Doubt | None = stored(None, on_restart=CLEAR, timer=None)
     overload: Overload = stored(factory=Overload, added=True, on_restart=CLEAR, timer=None)
+    commit_stall: CommitStall | None = stored(None, added=True, on_restart=CLEAR, timer=None)
     outage: Outage | None = stored(None, added=True, on_restart=CLEAR, timer=None)
     writable_since: Mapping[NodeName, Instant] = stored(
         factory=dict[NodeName, Instant], on_restart=CLEAR, timer=None
@@ -312,6 +336,11 @@ class Memory:
         factory=dict[NodeName, Instant], added=True, on_restart=CLEAR, timer=None
     )
     """For each standby, the primary's `session_since` when it was last seen to follow it."""
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether applications have been unable to commit for more than a moment."""
+        return self.commit_stall is not None and self.commit_stall.lasted_s >= CERTAIN_STALL_S
 
     @property
     def is_primary_abandoned(self) -> bool:

@@ -19,7 +19,7 @@ from failoverd.core.facts.values import Instant
 from failoverd.core.policy import Policy
 from failoverd.fast_replace import replace
 
-CANNOT_WRITE = GONE | {Diagnosis.RECOVERING, Diagnosis.UNWRITABLE}
+CANNOT_WRITE = GONE | {Diagnosis.RECOVERING, Diagnosis.UNWRITABLE, Diagnosis.STALLED}
 """Diagnoses in which the primary accepts no writes."""
 
 _FELL_SILENT = frozenset({Diagnosis.CRASHED, Diagnosis.HUNG, Diagnosis.UNREACHABLE})
@@ -60,6 +60,10 @@ def track_outage(
         outage = known or Outage(before.primary_lsn_at)
         return _out_of_sight(outage, primary, policy) if diagnosis in _OUT_OF_SIGHT else outage
     outage = _while_failing(before, memory, primary, diagnosis, policy)
+    if diagnosis is Diagnosis.STALLED and memory.commit_stall is not None:
+        # Stray successes have not ended the outage.
+        began = memory.commit_stall.since - policy.interval_s
+        outage = replace(outage, last_worked=Instant(min(outage.last_worked or began, began)))
     is_unreachable = diagnosis is Diagnosis.UNREACHABLE
     if known is None or known.failed_by is None or known.was_unseen:
         return replace(outage, is_only_unreachable=is_unreachable)

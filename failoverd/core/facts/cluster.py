@@ -10,6 +10,7 @@ import enum
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from failoverd.core.facts.commits import Activity
 from failoverd.core.facts.derived import Derived
 from failoverd.core.facts.reserved_names import COPY_CLIENTS
 from failoverd.core.facts.safeguards import Safeguard
@@ -310,6 +311,8 @@ class ServerFacts:
     """The IDs of the leases whose marker slots this server has. `slots` omits them."""
     read_only_databases: tuple[str, ...] = stored((), added=True)
     """The databases of a primary that set `default_transaction_read_only` for all roles."""
+    is_near_wraparound: bool = stored(False, added=True)
+    """Whether fewer than 150 million transaction IDs are left."""
     sync_bypasses: tuple[SyncBypass, ...] = stored((), added=True)
     """The settings of `synchronous_commit` that skip the wait for the synchronous standbys."""
     waiting_xid: int | None = stored(None, added=True)
@@ -335,6 +338,7 @@ class ServerFacts:
     """Whether the host is announcing its shutdown in a session (rule 34)."""
     lock_wait: LockWait | None = stored(None, added=True)
     """What logins wait for. It is looked for only after one has timed out."""
+    activity: Activity | None = stored(None, added=True)
 
     @property
     def is_unused(self) -> bool:
@@ -477,6 +481,8 @@ class HostFacts:
     """What they wait for, if a login to another database could tell."""
     wal_written: int | None = stored(None, added=True)
     """When a WAL file was last modified, in Unix seconds. It is read only on a suspicion."""
+    has_disk_fault: bool = stored(False, added=True)
+    """Whether a synced test write has failed or hung. It is tried while the primary is stalled."""
 
     @property
     def log_quote(self) -> str:

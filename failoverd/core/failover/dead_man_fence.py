@@ -32,8 +32,9 @@ def standbys_counted_on(state: Fencing, machine: Machine) -> frozenset[NodeName]
     ):
         return frozenset()
     # A reachable host is fenced directly. The dead-man switch is the fallback if that fails.
-    unreachable = state.incident.diagnosis is Diagnosis.UNREACHABLE or state.attempt > 0
-    return arming.standbys if state.mode is StopMode.IMMEDIATE and unreachable else frozenset()
+    incident = state.incident
+    may_fail = incident.diagnosis is Diagnosis.UNREACHABLE or incident.is_forced or state.attempt
+    return arming.standbys if state.mode is StopMode.IMMEDIATE and may_fail else frozenset()
 
 
 def after_late_thaw(node: NodeName, machine: Machine, policy: Policy) -> State:

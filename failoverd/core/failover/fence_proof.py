@@ -27,6 +27,7 @@ from failoverd.core.failover.incident_elections import (
 )
 from failoverd.core.failover.kept_wal import observed_keeper
 from failoverd.core.failover.preconditions import block
+from failoverd.core.failover.stalled_primary import with_stall_terms
 from failoverd.core.policy import Policy
 from failoverd.core.state.effects import StopMode
 from failoverd.core.state.events import Trigger
@@ -304,7 +305,7 @@ def may_fence_again(incident: Incident, machine: Machine, policy: Policy) -> boo
     guarded = machine.primary_report.held_by_our_guard
     if diagnosis in SEEN_DEAD or (diagnosis is Diagnosis.UNCLEAR and guarded):
         return True
-    if diagnosis is not incident.diagnosis and diagnosis not in GONE:
+    if diagnosis not in {incident.diagnosis, Diagnosis.STALLED, *GONE}:
         return False
     election = trial_election(incident, machine, policy)
     return guarded or election.candidate is not None
@@ -329,7 +330,10 @@ def ended_by_others(
     """
     if diagnosis is Diagnosis.DEMOTED and machine.only_writer in machine.promotion_requested:
         return Starting()  # The old primary follows the node whose promotion we requested.
-    unnecessary = diagnosis in CANCELS_FAILOVER and not machine.promotion_requested
+    is_overruled = diagnosis is incident.diagnosis is Diagnosis.PARTITIONED
+    unnecessary = diagnosis in CANCELS_FAILOVER and not (
+        machine.promotion_requested or is_overruled
+    )
     if unnecessary or resolved_by_hand(incident, machine):
         return end_incident(primary, diagnosis)
     return None
@@ -459,6 +463,9 @@ def while_fence_is_pending(
     standbys = tuple(sorted({*fencing.standbys, *machine.standbys(policy)}))
     incident = _with_last_resort(fencing.incident, state, machine, policy)
     fencing = replace(fencing, standbys=standbys, incident=incident)
+    if diagnosis is Diagnosis.STALLED:
+        incident = with_stall_terms(incident, machine, policy)
+        fencing = replace(fencing, incident=incident, mode=StopMode.IMMEDIATE)
     if diagnosis in SEEN_DEAD and (
         incident.diagnosis in SEEN_DEAD or not trial_election(incident, machine, policy).candidate
     ):

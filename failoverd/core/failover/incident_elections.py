@@ -75,6 +75,7 @@ def election_terms(
         loss_accepted=accepted is not None,
         accepted_bytes=accepted or 0,
         given_up=incident.given_up,
+        passed_over=incident.unfit if incident.is_automatic else {},
         synchronous_overruled=bool(incident.overrule_synchronous),
         may_leave_site=policy.leaves_site or incident.is_commanded,
     )
@@ -94,18 +95,26 @@ def trial_election(
     `disk_is_lost` means that the old primary's host is gone, so no WAL can be copied from it.
     """
     terms = _trial_terms(incident, machine, policy, proof)
-    if disk_is_lost or machine.diagnosis is Diagnosis.UNREACHABLE:
+    is_out_of_reach = _is_host_out_of_reach(machine)
+    if disk_is_lost or is_out_of_reach:
         terms = replace(terms, kept_out={**unknown_to_primary(machine, policy), **terms.kept_out})
     if disk_is_lost:
         kept_out = {**terms.kept_out, **dict.fromkeys(also_lost, "would be lost too")}
         terms = replace(terms, curable=False, kept_out=kept_out)
-    if proof is None and machine.diagnosis is Diagnosis.UNREACHABLE:
+    if proof is None and is_out_of_reach:
         if machine.dead_man is not None and machine.dead_man.can_prove:
             terms = replace(terms, stops_within_s=_unseen_bound_s(policy))
         else:
             why = "" if policy.dead_man is None else _why_switch_is_no_limit(machine)
             terms = replace(terms, fence_takes_s=policy.power_off_s, why_unlimited=why)
     return elect(machine.view, machine.memory, policy, terms)
+
+
+def _is_host_out_of_reach(machine: Machine) -> bool:
+    """Return whether a failover must do without the primary's host."""
+    if machine.diagnosis in (Diagnosis.STALLED, Diagnosis.PARTITIONED):
+        return machine.primary_report.server is None and not machine.primary_report.host.look.ok
+    return machine.diagnosis is Diagnosis.UNREACHABLE
 
 
 def _why_switch_is_no_limit(machine: Machine) -> str:

@@ -17,6 +17,7 @@ from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.incident_elections import trial_election
 from failoverd.core.failover.kept_wal import observed_keeper
+from failoverd.core.failover.stalled_primary import was_repeated, with_stall_terms
 from failoverd.core.policy import CooldownMode, Policy
 from failoverd.core.state.effects import StopMode
 from failoverd.core.state.events import OperatorSwitchover, Order, Trigger
@@ -61,6 +62,7 @@ def start_failover(
     """Start fencing the primary if a standby could take over, or else enter the blocked state."""
     primary = machine.memory.primary
     assert primary is not None
+    incident = with_stall_terms(incident, machine, policy)
     refused = _block_automatic_failover(incident, machine, now, policy)
     election = trial_election(incident, machine, policy)
     # If no standby could take over, report that instead of a limit: lifting it would not help.
@@ -130,6 +132,9 @@ def _block_automatic_failover(
     if not machine.memory.seen_healthy:
         why = "failoverd has never seen this primary healthy, so it cannot assess the failure"
         return block(BlockReason.NEVER_SEEN_HEALTHY, why, now)
+    if incident.diagnosis is Diagnosis.STALLED and was_repeated(machine, now):
+        why = "the previous primary could not commit either, so the cause may follow a failover"
+        return block(BlockReason.TOO_MANY_FAILOVERS, why, now, "failoverd ack")
     limited = _refused_by_rate_limit(machine, now, policy)
     if limited is None or policy.cooldown_mode is CooldownMode.STRICT:
         return limited
@@ -234,6 +239,8 @@ def stop_mode(incident: Incident) -> StopMode:
     and any other a fast shutdown, which disarms its dead-man switch.
     """
     match incident.diagnosis:
+        case _ if incident.is_forced:
+            return StopMode.IMMEDIATE
         case Diagnosis.CRASHED | Diagnosis.STOPPED:
             return StopMode.DEAD_ONLY
         case Diagnosis.HUNG | Diagnosis.HALF_HUNG | Diagnosis.UNREACHABLE | Diagnosis.UNCLEAR:

@@ -10,6 +10,7 @@ from failoverd.core.diagnosis.consumer_slots import (
     slots_to_inherit,
     with_gaps_of_consumers,
 )
+from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.diagnosis.memory import Memory, without_process_fields
 from failoverd.core.diagnosis.restored_primary import forks_after_adopting
 from failoverd.core.diagnosis.standby_history import forks_after_promotion
@@ -95,7 +96,13 @@ def after_promotion(
         # A planned switchover loses no data, so it does not start the cooldown.
         last_confirmed=machine.last_confirmed if trigger == "switchover" else now.wall,
         failovers=(*recent, now.wall) if trigger == "automatic" else recent,
+        stall_failover_at=now.wall if _is_for_stall(machine) else machine.stall_failover_at,
     )
+
+
+def _is_for_stall(machine: Machine) -> bool:
+    incident = machine.incident
+    return bool(incident and incident.is_automatic and incident.diagnosis is Diagnosis.STALLED)
 
 
 def _implied_history(machine: Machine, state: Settling) -> TimelineHistory | None:

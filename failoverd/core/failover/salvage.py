@@ -115,6 +115,13 @@ def _is_host_only_slow(state: Salvaging, machine: Machine) -> bool:
     )
 
 
+def may_source_hang(state: Salvaging, machine: Machine) -> bool:
+    """Return whether the source is a stalled primary that could not be stopped over SSH."""
+    is_forced = machine.incident is not None and machine.incident.is_forced
+    is_primary = state.source == state.proof.node
+    return is_forced and is_primary and state.proof.kind is not ProofKind.STOPPED
+
+
 def known_end(state: Salvaging, machine: Machine) -> WalEnd | None:
     """Return where the WAL of the salvage's source ends, if that has been read already."""
     if state.source == KEEPER and machine.keeper_frozen is not None:
@@ -239,7 +246,7 @@ def promote_or_revert(
             # If the fence must be repeated, the next election does not count on this copy again.
             anew = start_salvage(state.proof, election, machine, policy)
             return replace(anew, tried=(*anew.tried, election.candidate))
-    passed_over = dict.fromkeys(silent, "is not responding")
+    passed_over = {**terms.passed_over, **dict.fromkeys(silent, "is not responding")}
     terms = replace(terms, curable=False, from_keeper=False, passed_over=passed_over)
     election = elect(machine.view, machine.memory, policy, terms)
     candidate, loss = election.candidate, election.loss

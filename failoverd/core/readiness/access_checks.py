@@ -222,6 +222,9 @@ def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
             "free some memory, or raise the process limit (TasksMax and LimitNPROC in PostgreSQL's"
             " unit)",
         )
+    if look.outcome is Outcome.FAILING:
+        listing = 'ls -ld "$PGDATA" "$PGDATA"/global; df -h "$PGDATA"'
+        return as_postgres(node, listing, "repair its disk, or the owner and mode of its files")
     if look.outcome is Outcome.MISCONFIGURED:
         primary = survey.primary or "the primary"
         return here(

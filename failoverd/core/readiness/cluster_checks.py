@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import re
 
+from failoverd.core.diagnosis.commit_stall import is_out_of_transaction_ids
 from failoverd.core.diagnosis.memory import writable_servers
 from failoverd.core.diagnosis.stranded import is_stalled
 from failoverd.core.facts.cluster import Outcome
+from failoverd.core.facts.commits import WHAT_HOLDS_BACK_VACUUM
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.facts.values import NodeName, WallTime
 from failoverd.core.failover.incident_elections import stops_within_s
@@ -16,6 +18,7 @@ from failoverd.core.readiness.certificate_checks import judge_certificate
 from failoverd.core.readiness.fixes import RELOAD, Fix, as_postgres, here, psql
 from failoverd.core.readiness.recovery_time import (
     MEANING,
+    USUAL_COMMIT_STALL_S,
     USUAL_MAX_LAG_MB,
     unseen_writes_to_allow_s,
 )
@@ -40,7 +43,7 @@ STATE_DIR_FAIL_BYTES, STATE_DIR_WARN_BYTES = 64 << 20, 1 << 30
 
 
 def one_primary(survey: Survey) -> Check | None:
-    """Exactly one node accepts writes."""
+    """Exactly one node accepts writes, and it is not about to run out of transaction IDs."""
     writable = sorted(writable_servers(survey.view, survey.memory))
     message = (
         f"{they(writable, 'accepts', 'accept')} writes" if writable else "no node accepts writes"
@@ -55,6 +58,12 @@ def one_primary(survey: Survey) -> Check | None:
                 f"{writable[0]} is the primary, but is set to read-only",
                 fix,
             )
+        if report.server is not None and report.server.is_near_wraparound:
+            state = "has run" if is_out_of_transaction_ids(report) else "is running"
+            fix = as_postgres(
+                writable[0], "vacuumdb --all", f"first end any of these: {WHAT_HOLDS_BACK_VACUUM}"
+            )
+            return fails(f"{writable[0]} {state} out of transaction IDs, which stops writes", fix)
         write = report.write
         if write.ok or write.outcome is Outcome.NOT_TRIED:
             return passes(message)
@@ -528,6 +537,15 @@ def not_covered(survey: Survey) -> Check | None:
                 " use a fence agent (docs/fencing.md)",
             ),
             *(() if has_limit else _loss_limit_fixes(survey)),
+        )
+    if survey.policy.max_commit_stall_s is None and survey.policy.mode is Mode.AUTOMATIC:
+        return warns(
+            decisions.STALLS_BY_HAND,
+            "a primary that runs but cannot commit, as on a hung disk, may need an operator",
+            here(
+                f"failover: {{max_commit_stall: {USUAL_COMMIT_STALL_S}s}}",
+                "with this, a standby takes over (docs/detection.md)",
+            ),
         )
     if gaps:
         return passes(

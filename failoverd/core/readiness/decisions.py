@@ -188,6 +188,10 @@ CONFIRMED_BY_HAND = caution(
     "not_covered",
     "Without such protection, you have chosen to confirm by hand that a lost host is off.",
 )
+STALLS_BY_HAND = caution(
+    "not_covered",
+    "Without `max_commit_stall`, you have chosen to replace by hand a primary that cannot commit.",
+)
 READ_ONLY_DATABASE = hazard("writable_databases", "A database is set read-only.")
 BYPASSES_SYNC = hazard("synchronous_commit", "Some commits bypass synchronous replication.")
 ACCEPTED_BYPASS = caution(

@@ -131,6 +131,7 @@ REPLAYED_BYTES_S = 30 << 20
 
 
 USUAL_UNSEEN_WRITES_S = 10
+USUAL_COMMIT_STALL_S = 20
 USUAL_MAX_LAG_MB = 128
 """The `max_data_loss` to propose together with `max_unseen_writes`."""
 
@@ -203,7 +204,9 @@ def _why_left_to_operator(fault: Fault, policy: Policy) -> str:
         Fault.UNWRITABLE: ("on_unwritable", policy.on_unwritable),
     }
     key, choice = by_choice.get(fault, ("", Choice.FAILOVER))
-    return f"failover.{key} is wait" if choice is Choice.WAIT else ""
+    is_tested = fault is Fault.HALF_HUNG or (fault is Fault.UNWRITABLE and policy.write_check)
+    is_covered = is_tested and policy.max_commit_stall_s is not None
+    return f"failover.{key} is wait" if choice is Choice.WAIT and not is_covered else ""
 
 
 def _detect_s(fault: Fault, policy: Policy) -> float:
@@ -213,7 +216,11 @@ def _detect_s(fault: Fault, policy: Policy) -> float:
     threshold_s = (
         policy.interval_s + (policy.failures - 1) * max(policy.interval_s, probe_s) + probe_s
     )
+    choice = policy.on_half_hung if fault is Fault.HALF_HUNG else policy.on_unwritable
     match fault:
+        case Fault.HALF_HUNG | Fault.UNWRITABLE if choice is Choice.WAIT:
+            noticed_s = max(policy.fresh_interval_s, policy.write_check_interval_s)
+            return noticed_s + (policy.max_commit_stall_s or 0.0) + probe_s
         case Fault.HALF_HUNG:
             noticed_s = max(policy.interval_s, policy.fresh_interval_s)
             return max(threshold_s, noticed_s + policy.half_hung_after_s + probe_s)

@@ -19,6 +19,7 @@ from failoverd.core.facts.values import Instant, NodeName, Now
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.incident_elections import stops_within_s, trial_election
 from failoverd.core.failover.preview import blocking_rules
+from failoverd.core.failover.stalled_primary import leaves_lease_to_watcher
 from failoverd.core.policy import DeadManPolicy, Mode, Policy
 from failoverd.core.reconcile.rolling_restart import needs_dead_man_disarmed
 from failoverd.core.state.effects import StopMode
@@ -217,7 +218,9 @@ def why_disarm(machine: Machine, policy: Policy) -> str:
             return "a failover is being undone"
         case Blocked(returns_to=None) if not _must_keep_marked_switch(machine):
             return "no standby would take over now"
-        case Suspect() if _is_lag_unknown(machine, policy):
+        case Suspect() if _is_lag_unknown(machine, policy) and not leaves_lease_to_watcher(
+            machine, policy
+        ):
             return "the replication lag cannot be measured"
         case Suspect(since=since) if _is_seen_only_on_host(machine, since, policy):
             return f"{primary} has no connection left for failoverd"
@@ -237,13 +240,14 @@ def _holds_shutdown_open(machine: Machine) -> bool:
 
 
 def _must_keep_marked_switch(machine: Machine) -> bool:
-    """Return whether to keep relying on the dead-man switch while its host does not answer.
+    """Return whether to keep relying on the dead-man switch while its host is silent or stalled.
 
     A switch with a marker may be the only proof that the primary has stopped. It is kept even if no
     standby can be promoted yet, because after a power cut a standby may need a few more seconds.
     """
-    marked = machine.dead_man is not None and bool(machine.dead_man.marker)
-    return marked and not machine.primary_report.host.look.ok
+    marked, report = machine.dead_man and machine.dead_man.marker, machine.primary_report
+    is_stalled = machine.memory.commit_stall is not None and report.server is not None
+    return bool(marked) and (is_stalled or not report.host.look.ok)
 
 
 def _is_seen_only_on_host(machine: Machine, since: Instant, policy: Policy) -> bool:
@@ -252,7 +256,8 @@ def _is_seen_only_on_host(machine: Machine, since: Instant, policy: Policy) -> b
     Its witnesses are not kept up to date in that state, so the switch might stop it needlessly.
     """
     report = machine.primary_report
-    is_full = report.server is not None and not report.held.ok
+    is_full = report.server is not None and report.fresh.outcome is Outcome.TOO_MANY_CONNECTIONS
+    is_full = is_full and not report.held.ok and machine.memory.commit_stall is None
     has_lasted = report.began_at - since > policy.threshold_s
     return policy.max_unseen_writes_s is not None and is_full and has_lasted
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from failoverd.core.facts.dead_man import Arming
 from failoverd.core.facts.values import Instant, Now
 from failoverd.core.failover.preview import blocking_rules
+from failoverd.core.failover.stalled_primary import is_failover_imminent, leaves_lease_to_watcher
 from failoverd.core.policy import Policy
 from failoverd.core.state.effects import StopMode
 from failoverd.core.state.machine import Machine
@@ -60,6 +61,15 @@ def arming_to_renew(machine: Machine) -> Arming | None:
             return arming
         case _:
             return None if machine.in_procedure else arming
+
+
+def skips_renewals(machine: Machine, policy: Policy) -> bool:
+    """Return whether renewals pause because the primary is stalled (rule 36)."""
+    arming = machine.dead_man
+    if arming is None or not (arming.lease and arming.can_prove):
+        return False
+    is_unseen = policy.max_unseen_writes_s is not None and leaves_lease_to_watcher(machine, policy)
+    return is_unseen or is_failover_imminent(machine, policy)
 
 
 def is_worth_holding(arming: Arming, machine: Machine, now: Now, policy: Policy) -> bool:

@@ -9,13 +9,15 @@ from collections.abc import Iterator
 
 from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.commands.rebuild import missing_data_text
-from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, FailsOver
+from failoverd.core.diagnosis.commit_stall import has_fit_standby
+from failoverd.core.diagnosis.diagnosis import FINE, GONE, ROW_OF, Diagnosis, FailsOver
 from failoverd.core.diagnosis.starting_standby import is_replay_stuck, start_obstacle
 from failoverd.core.diagnosis.stranded import has_unknown_upstream, is_stalled
 from failoverd.core.facts.cluster import ServerFacts
 from failoverd.core.facts.reserved_names import FROZEN_SLOT
 from failoverd.core.facts.values import NodeName
 from failoverd.core.failover.preview import FailoverPreview
+from failoverd.core.failover.stalled_primary import time_to_failover_s
 from failoverd.core.policy import Choice, Policy, RejoinChoice
 from failoverd.core.reconcile.crash_restarts import is_restarting_primary
 from failoverd.core.reconcile.rejoins import LEFT_OUT, is_held_back, rejoins_by_itself
@@ -39,6 +41,16 @@ def expectation(
     condition = _failover_condition(machine)
     if condition is None:
         return ""
+    left_s = time_to_failover_s(machine, policy)
+    if left_s and not preview.obstacles and machine.stall_failover_at is None:
+        period = span(max(1, round(left_s)))
+        return f"If it cannot commit for another {period}, {preview.candidate} will be promoted."
+    if left_s or condition is FailsOver.AT_ONCE:
+        obstacle = next(iter(preview.obstacles), "")
+        return obstacle and f"No automatic failover is possible now: {obstacle}."
+    stall = machine.memory.commit_stall
+    if stall and not has_fit_standby(stall) and machine.diagnosis not in GONE:
+        return "There will be no automatic failover until a standby can write."
     if condition is FailsOver.NEVER:
         # A step can make the diagnosis clear, and so set off a failover.
         is_moot = has_steps and machine.diagnosis is Diagnosis.UNCLEAR

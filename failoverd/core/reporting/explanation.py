@@ -179,6 +179,10 @@ def _measurements_text(diagnosis: Diagnosis, machine: Machine, now: Now, policy:
     match ROW_OF[diagnosis].fails_over:
         case FailsOver.NEVER:
             return "This alone triggers no failover"
+        case FailsOver.AT_ONCE:
+            stall = machine.memory.commit_stall
+            period = span(0.0 if stall is None else stall.lasted_s)
+            return f"Logins or commits have failed for {period} (failover.max_commit_stall)"
         case FailsOver.AFTER_TWO_LOOKS | FailsOver.AFTER_THRESHOLD:
             return _threshold_text(machine, now, policy)
         case FailsOver.AFTER_RECOVERY_LIMIT:

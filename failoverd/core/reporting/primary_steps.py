@@ -5,9 +5,16 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.diagnosis.calibration import calibrated_host
-from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, is_slow_but_alive
+from failoverd.core.diagnosis.commit_stall import (
+    has_fit_standby,
+    is_login_error_replicated,
+    is_out_of_transaction_ids,
+    unfit_standbys,
+)
+from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, PrimaryView, is_slow_but_alive
 from failoverd.core.diagnosis.overload import is_overloaded
 from failoverd.core.facts.cluster import GateState, HostFacts, LockSession, LockWait, Look, Outcome
+from failoverd.core.facts.commits import WHAT_HOLDS_BACK_VACUUM
 from failoverd.core.failover.crash_restart_safety import (
     DownCause,
     down_cause,
@@ -45,7 +52,9 @@ def repair_running_primary(plan: StepPlan) -> StepPlan:
     is_overdue = isinstance(state, Blocked) or (isinstance(state, Suspect) and state.would)
     if diagnosis is Diagnosis.RECOVERING and not is_overdue:
         return replace(plan, steps=(), obstacle="")
-    if report.fresh.outcome is Outcome.TOO_MANY_CONNECTIONS:
+    if shared_fault := _repair_shared_fault(plan):
+        return shared_fault
+    if report.fresh.outcome is Outcome.TOO_MANY_CONNECTIONS and not machine.memory.is_stalled:
         step = NextStep(Action.REPAIR_SERVER, f"End some sessions on {primary}.", primary)
         return StepPlan(machine, plan.now, plan.policy).then(
             f"{primary} has no free connection", step
@@ -71,9 +80,34 @@ def repair_running_primary(plan: StepPlan) -> StepPlan:
     return with_receivers(plan, primary)
 
 
+def _repair_shared_fault(plan: StepPlan) -> StepPlan | None:
+    """Return the repair of a fault that a standby would have too, once it had taken over."""
+    machine, primary, stall = plan.machine, plan.primary, plan.machine.memory.commit_stall
+    plan = StepPlan(machine, plan.now, plan.policy)
+    if is_out_of_transaction_ids(machine.primary_report):
+        summary = f"On {primary}, end what holds back VACUUM, and then vacuum every database."
+        detail = f"Look for {WHAT_HOLDS_BACK_VACUUM}."
+        step = NextStep(Action.REPAIR_SERVER, summary, primary, detail=detail)
+        return plan.then("the cluster has run out of transaction IDs", step)
+    if is_login_error_replicated(PrimaryView(machine.view, machine.memory, plan.policy)):
+        summary = f"Repair failoverd's login on {primary}. Check its role's settings and triggers."
+        detail = error_detail(machine.primary_report.fresh.detail)
+        step = NextStep(Action.REPAIR_SERVER, summary, primary, detail=detail)
+        return plan.then("logins fail on every server", step)
+    unfit = unfit_standbys(machine.view, machine.memory, plan.policy)
+    if stall is None or has_fit_standby(stall) or not unfit or machine.in_procedure:
+        return None
+    node, why = min(unfit.items())
+    summary = f"Free space on the disk of {primary} or {node}, or repair that disk or its host."
+    detail = error_detail(machine.primary_report.write.detail)
+    return plan.then(
+        f"{node} {why}", NextStep(Action.REPAIR_SERVER, summary, primary, detail=detail)
+    )
+
+
 def _is_merely_slow(plan: StepPlan) -> bool:
     report, memory = plan.machine.primary_report, plan.machine.memory
-    if plan.machine.diagnosis not in (Diagnosis.BUSY, Diagnosis.UNWRITABLE):
+    if plan.machine.diagnosis not in (Diagnosis.BUSY, Diagnosis.UNWRITABLE) or memory.is_stalled:
         return False
     return is_slow_but_alive(report, memory) or is_overloaded(memory.overload, report)
 

@@ -145,9 +145,12 @@ class StepPlan:
         report = self.machine.view.report(node)
         silent = Look(Outcome.TIMED_OUT, report.began_at, report.began_at)
         facts, is_failing = report.host.facts, report.fresh.outcome is Outcome.FAILING
-        if not (report.heard or is_failing or (facts and facts.processes)):
+        incident = self.machine.incident
+        is_forced = self.machine.memory.is_stalled or (incident is not None and incident.is_forced)
+        is_wanted_off = is_failing or (is_forced and node == self.primary)
+        if not (report.heard or is_wanted_off or (facts and facts.processes)):
             return plan
-        for other in self.machine.view.others(node) if is_failing else ():
+        for other in self.machine.view.others(node) if is_wanted_off else ():
             server = other.server and replace(other.server, receiver=None, receiver_readable=True)
             plan = plan.expecting(replace(other, server=server, reach_primary=silent))
         off = replace(report, held=silent, fresh=silent, server=None, host=HostReport(silent))

@@ -200,7 +200,8 @@ def _rejoined(plan: StepPlan, node: NodeName, obstacle: str) -> StepPlan | None:
     restart, facts = machine.restarts.get(node), machine.view.report(node).host.facts
     job = machine.jobs.get(node)
     has_failed = (restart and restart.phase is RestartPhase.GAVE_UP) or (job and job.failures)
-    if has_failed and facts is not None and not machine.view.report(node).is_standby:
+    is_down = not machine.view.report(node).is_standby
+    if facts is not None and is_down and (has_failed or is_disk_full(facts)):
         plan = start_repaired(plan, node, facts)
     verb = "Restart" if machine.view.report(node).is_standby else "Start"
     summary = f"{verb} {node} as a standby, so that it can take over."

@@ -9,7 +9,7 @@ from failoverd.core.commands.confirm_fenced import loss_by_confirming, respondin
 from failoverd.core.commands.failover import loss_by_order
 from failoverd.core.commands.restore import going_back
 from failoverd.core.commands.suggested_loss import stays_within_limit
-from failoverd.core.diagnosis.diagnosis import ROW_OF, FailsOver
+from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, FailsOver
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.dead_man import Phase
 from failoverd.core.facts.evidence import WalLoss
@@ -24,6 +24,7 @@ from failoverd.core.failover.loss_estimate import size_to_accept
 from failoverd.core.failover.power_off import why_not_power_off
 from failoverd.core.failover.preconditions import FAILOVER_BACKOFF, new_incident, start_failover
 from failoverd.core.failover.resuming import is_failover_configured
+from failoverd.core.failover.stalled_primary import expected_diagnosis, was_repeated
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.step_plan import StepPlan
@@ -197,7 +198,8 @@ def _can_switch_prove(machine: Machine) -> bool:
 
 def _automatic(plan: StepPlan) -> Takeover | None:
     """Return the failover that follows without a command, or after the end of a rate limit."""
-    machine, policy, diagnosis = plan.machine, plan.policy, plan.machine.diagnosis
+    machine, policy = plan.machine, plan.policy
+    diagnosis = expected_diagnosis(machine, policy)
     if diagnosis is None or mode_of(machine, policy) is not Mode.AUTOMATIC or machine.is_held:
         return None
     # A shutdown may wait for minutes, during which no new client gets in.
@@ -209,7 +211,9 @@ def _automatic(plan: StepPlan) -> Takeover | None:
     election = trial_election(incident, machine, policy)
     if isinstance(started, Blocked) and started.reason in _RATE_LIMITS and not machine.in_procedure:
         command = events.OperatorAcknowledges("")
-        plan = plan.run(_RATE_LIMITS[started.reason], "Allow another failover.", command)
+        is_repeat = diagnosis is Diagnosis.STALLED and was_repeated(machine, plan.now)
+        obstacle = started.why if is_repeat else _RATE_LIMITS[started.reason]
+        plan = plan.run(obstacle, "Allow another failover.", command)
     elif not isinstance(started, Fencing) or _has_been_tried(plan):
         return None
     if _is_agent_skipped(plan, incident):

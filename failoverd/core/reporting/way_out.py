@@ -246,7 +246,8 @@ def _while_down(plan: StepPlan) -> StepPlan:
     is_up = survives(plan.machine, plan.primary)
     if machine.promotion_requested and is_up and can_fence(machine, plan.policy):
         return _after_giving_up(plan)
-    if plan.machine.primary_report.heard and is_up and not plan.machine.primary_report.is_standby:
+    report = plan.machine.primary_report
+    if (report.heard and is_up and not report.is_standby) or report.writable:
         return repair_running_primary(plan)
     plan = without_foreign_freezes(plan)
     for node in unconfirmed_rivals(plan.machine, plan.policy):
@@ -286,7 +287,7 @@ def _promoted_by_hand(plan: StepPlan) -> StepPlan:
 def _repair_access(plan: StepPlan) -> StepPlan | None:
     """Return the repair if failoverd cannot see or reach a primary that may well be working."""
     machine, primary, report = plan.machine, plan.primary, plan.machine.primary_report
-    if machine.is_held or machine.promotion_requested:
+    if machine.is_held or machine.promotion_requested or machine.memory.is_stalled:
         return None
     if is_displaced(machine):
         if not why_real_primary_may_run(machine, plan.policy):

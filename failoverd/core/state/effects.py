@@ -50,6 +50,8 @@ class Fence:
 
     If it is set, fence agents and custom fencing commands are skipped.
     """
+    is_forced: bool = stored(False, added=True)
+    """Whether to go on even if the server responds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +115,8 @@ class Salvage:
     """How much WAL the source has received, if it is a standby in another site."""
     history: TimelineHistory = stored((), added=True)
     """The history of `timeline`, if the standby has yet to reach that timeline."""
+    may_hang: bool = stored(False, added=True)
+    """Whether the source's disk may be hung, because the server could not be stopped over SSH."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -129,6 +129,8 @@ class Machine:
     last_confirmed: WallTime | None = stored(None, shifts=True)
     failovers: tuple[WallTime, ...] = stored((), shifts=True)
     """The times of the confirmed automatic failovers in the last 24 hours."""
+    stall_failover_at: WallTime | None = stored(None, added=True, shifts=True)
+    """When a primary was last replaced automatically because it could not commit."""
     manages_sync_standbys: bool = stored(False, name="managed")
     """Whether failoverd sets synchronous_standby_names."""
     synchronous: SyncChange | None = None

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from failoverd.core.diagnosis.diagnosis import diagnose
+from failoverd.core.diagnosis.commit_stall import track_commit_stall
+from failoverd.core.diagnosis.diagnosis import PrimaryView, diagnose
 from failoverd.core.diagnosis.impostors import detect_impostor
 from failoverd.core.diagnosis.observation import observe
 from failoverd.core.diagnosis.outage import track_outage
@@ -36,6 +37,9 @@ def with_view(machine: Machine, event: Event, policy: Policy) -> Machine:
     if event.lacking_data is not None and machine.incident is None:
         memory = replace(memory, lacking_data=event.lacking_data)
     report = None if memory.primary is None else view.report(memory.primary)
+    if report is not None and report.round > 0:
+        stall = track_commit_stall(PrimaryView(view, memory, policy))
+        memory = memory if stall is memory.commit_stall else replace(memory, commit_stall=stall)
     diagnosis = diagnose(view, memory, policy) if report and report.round > 0 else None
     if report is not None and diagnosis is not None:
         outage = track_outage(machine.memory, memory, report, diagnosis, policy)

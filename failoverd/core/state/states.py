@@ -74,6 +74,10 @@ class Incident:
     """Whether the primary is stopped even if a proxy cannot pause all of its clients."""
     is_host_shutdown: bool = stored(False, added=True)
     """Whether this is a switchover that the shutdown of the primary's host began (rule 34)."""
+    is_forced: bool = stored(False, added=True)
+    """Whether the primary is killed even if it responds, without relying on its disk (rule 36)."""
+    unfit: Mapping[NodeName, str] = stored(factory=dict[NodeName, str], added=True)
+    """The standbys that had the stalled primary's trouble too, each with the reason."""
 
     @property
     def is_automatic(self) -> bool:

@@ -9,7 +9,8 @@ verb_checkpoint_now() {
 	until=$((NOW + FD_seconds * 100))
 	read_gate
 	! is_host_shutting_down || write_state_note "$GATE/checkpoint" running || :
-	output=$(echo checkpoint | sql "$FD_seconds")
+	# With less than 10 MB free, the checkpoint may crash the server, and it only saves time.
+	output=$(if say_free_space | grep -q -E '=[0-9]{1,7}$'; then echo select; else echo checkpoint; fi | sql "$FD_seconds")
 	checkpoint_status=$?
 	! has_note "$GATE/checkpoint" || rm -f "$GATE/checkpoint"
 	[ "$checkpoint_status" = 0 ] ||

@@ -103,6 +103,25 @@ say_free_space() {
 	done
 }
 
+# Try a synced write to the data and WAL disks, one at a time however long it hangs. Backups and
+# pg_rewind skip a file with this prefix.
+say_disk_fault() {
+	disk_test=$(test_disks | timeout -k 1 2 cat &)
+	[ "$disk_test" = passed ] || say disk_fault yes
+}
+
+# This may hang for long, so it must keep none of the call's descriptors open.
+test_disks() {
+	exec </dev/null 2>/dev/null 3<&- 4>&- 5>&- 6>&- 7<"$DATA/global" 8<&- 9<&-
+	lock_within 1 7 || return
+	for test_file in "$DATA/pgsql_tmp.failoverd" "$DATA/pg_wal/pgsql_tmp.failoverd"; do
+		dd if=/dev/zero of="$test_file" bs=8192 count=1 conv=fsync
+		written=$?
+		rm -f "$test_file" && [ "$written" = 0 ] || return
+	done
+	echo passed
+}
+
 # Report where the WAL in pg_wal begins. Names sort by timeline first, so compare them all.
 say_oldest_wal() {
 	is_number "$WAL_SEGMENT" || return 0
@@ -169,6 +188,7 @@ verb_status() {
 	say_dead_man
 	[ -z "$FD_explain_silence" ] || say_why_silent
 	[ -z "$FD_free_space$FD_safeguards" ] || say_free_space
+	[ "$FD_free_space" != test ] || say_disk_fault
 	if [ -n "$FD_safeguards" ]; then
 		keep_spares
 		say_full_directories
@@ -181,6 +201,9 @@ verb_status() {
 	fi
 	# Read the log only if it may explain the stop. A killed primary leaves postmaster.pid and logs no
 	# error, and its failover must not wait for the log to be read.
-	if [ -z "$PROCESSES" ] && { [ "$GUARD" != none ] || [ -z "$PID_FILE_PID" ]; }; then say_last_error; fi
+	if [ -z "$PROCESSES" ] && { [ "$GUARD" != none ] || [ -z "$PID_FILE_PID" ]; }; then
+		say_last_error
+		[ -n "$FD_free_space$FD_safeguards" ] || say_free_space
+	fi
 	finish 0 seen ""
 }

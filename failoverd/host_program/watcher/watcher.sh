@@ -70,16 +70,17 @@ run_main_loop() {
 	cannot() { SCAN_FAILED=yes && return 1; }
 	IN_UNIT=${FAILOVERD_WATCHER_UNIT:-no} STOPPING=no TIMER='' TIMER_DUE=0 PSQL='' OPENED=0 SENT=0 SAMPLED=0
 	WHY_RELEASE='' WITNESSES='' SPARED=no GUARDED=0 CHECKS=0
-	ASKED=0 PASSED=0 LEFTOVER='' LEFTOVER_ON='' CLEANED=0 RELEASED=0 BASE_LSN=0 LAST_LSN=0 SAMPLES='' COVERED=0
+	ASKED=0 PASSED=0 LEFTOVER='' LEFTOVER_ON='' CLEANED=0 RELEASED=0 BASE_LSN=0 LAST_LSN=0 SAMPLES='' COVERED=0 ADVANCED=0
 	WITNESS_PSQL='' SESSION_WITNESS='' BEST_WITNESS='' QUESTION=0 WITHDRAWN=0 WITHDRAWS=no HELD=0 HOLD_CHECKED=0
 	LOGGED_IN=0 VERIFIED=0 UNITS_SUM=0 ENDED_JOBS='' TICKER='' TICKER_STARTED=0 BEAT_DUE=0
 	DELAYED_TICK=0 LATE_TICK=0 STARVED_SINCE=0 STALLED=0 LAST_REFUSED=0 SUSPENDED_PIDS='' BACKEND='' RENEWER='' RETAINED=0
 	SERVER='' SEARCHED=0 GONE=0 EXITED=no CRASH_STARTS=0 CRASH_STARTED=0
-	ASK_RUNNER=run_peer_command HAS_ANSWERED=no
+	ASK_RUNNER=run_peer_command HAS_ANSWERED=no QUESTIONS='' FIFO_NUMBER=0
 	read_started "$$" && BEGAN=$STARTED && become_only_watcher && open_run || exit 1
 	# Where the kernel schedules each session as a group, the unit's Nice counts only within it.
 	[ "$IN_UNIT" = no ] || { echo -20 >/proc/self/autogroup; } 2>/dev/null
 	resume
+	replace_questions
 	trap last_resort EXIT
 	while :; do
 		keep_lease
@@ -185,6 +186,7 @@ handle_event() {
 	unanimous) [ "$first $PHASE" != "$ID expired" ] || ! is_suspended || extend "$((second + WITNESS_GRANT))" ;;
 	releases) [ "$second" != "$ID" ] || [ "$first" -lt "$EPOCH" ] || ! is_armed_phase "$PHASE" || release "on request" ;;
 	sample) note_sample "$first" "$second" "$third" ;;
+	unused) [ -z "$PSQL" ] || echo 'execute leave;' >&8 ;;
 	logged_in) LOGIN_AT=$first LOGIN_LSN=$second ;;
 	vouched) [ "$first $PHASE" != "$ID armed" ] || note_witness "$second" "$third" "$fourth" ;;
 	prompted) [ "$first $PHASE" != "$ID armed" ] || VOUCHED=$NOW ;;
@@ -349,6 +351,7 @@ note_witness() {
 
 # note_sample SENT BYTES BACKEND: remember how far the acknowledged commits reached at that time.
 note_sample() {
+	[ "$2" = "$LAST_LSN" ] || ADVANCED=$1
 	SAMPLED=$1 LAST_LSN=$2 BACKEND=$3 SAMPLES="$SAMPLES $1:$2"
 	cover_samples
 }
@@ -409,7 +412,9 @@ should_release() {
 	else
 		WHY_RELEASE="failoverd is away and the replication lag cannot be measured"
 		[ -z "$SAMPLES" ] || WHY_RELEASE="failoverd is away and every standby lags, so a failover could lose too much"
-		[ "$((NOW - COVERED))" -gt "$((GRANT - __RELEASE_LEAD_CS__))" ] && is_serving
+		# The time since the last commit adds nothing to what a failover can lose.
+		idle=$((SAMPLED - (ADVANCED > COVERED ? ADVANCED : COVERED)))
+		[ "$((NOW - COVERED - (idle > 0 ? idle : 0)))" -gt "$((GRANT - __RELEASE_LEAD_CS__))" ] && is_serving
 	fi
 }
 

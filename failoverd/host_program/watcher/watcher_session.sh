@@ -11,8 +11,9 @@
 # commits may have been acknowledged. If they wait for receivers, that is as far as those have
 # flushed. The keeper does not count, because a failover gets its WAL.
 #
-# The last part ends the session once a smart shutdown waits only for failoverd. The backend reads
-# postmaster.pid, because the main loop must not wait for the disk. The lease stays armed.
+# If only failoverd is connected, the second statement ends the session for a smart shutdown. The
+# lease stays armed. The backend reads postmaster.pid, because the main loop must not wait for the
+# disk, and does so apart from the heartbeat, which must work even if no file can be read.
 # shellcheck disable=SC2016 # these are SQL parameters
 HEARTBEAT="prepare heartbeat(text, text) as
 select 'sample ' || \$1 || ' ' || (case
@@ -27,9 +28,9 @@ select substr(application_name, 11) || ' ' || pid from pg_stat_get_activity(null
  where starts_with(application_name, 'failoverd_re') and pg_get_userbyid(usesysid) = :'role'
    and application_name ~ '^failoverd_(renews [0-9]{1,15} [0-9]{1,15}|retains [0-9a-z]{1,32} [0-9]{1,15}|releases [0-9]{1,15} [0-9a-z]{1,32})\$'
 union all
-select 'leaves' where case
-  when exists (select from pg_stat_get_activity(null)
-                where backend_type = 'client backend' and not starts_with(application_name, 'failoverd')) then false
+select 'unused' where not exists (select from pg_stat_get_activity(null)
+                                   where backend_type = 'client backend' and not starts_with(application_name, 'failoverd'));
+prepare leave as select 'leaves' where case
   when position(convert_to(chr(10) || 'stopping', 'SQL_ASCII') in pg_read_binary_file('postmaster.pid', 0, 8192, true)) > 0
   then pg_terminate_backend(pg_backend_pid()) end;"
 
@@ -76,7 +77,7 @@ send_heartbeat() {
 open_session() {
 	close_session
 	OPENED=$NOW
-	rm -f "$RUN/queries" && mkfifo "$RUN/queries" || return 0
+	[ -p "$RUN/queries" ] || mkfifo "$RUN/queries" || return 0
 	exec 8<>"$RUN/queries"
 	CONNECT_SECONDS=0 run_psql exec 0 -v role="$FD_role" <"$RUN/queries" >&6 2>/dev/null 4>&- 7<&- 8>&- &
 	PSQL=$!
@@ -108,7 +109,12 @@ has_ended() {
 close_session() {
 	[ -n "$PSQL" ] || return 0
 	exec 8>&-
-	if has_ended "$PSQL" queries; then forget_job "$PSQL"; else end_job "$PSQL"; fi
+	if has_ended "$PSQL" queries; then
+		forget_job "$PSQL"
+	else
+		end_job "$PSQL"
+		rm -f "$RUN/queries" # It may still read before it dies.
+	fi
 	PSQL=''
 }
 
@@ -118,7 +124,7 @@ close_session() {
 # the last question, is still unanswered. Fail if the session cannot be relied on. After an outage, a
 # new login succeeds sooner than TCP retransmits.
 ask_in_session() {
-	if [ -n "$WITNESS_PSQL" ] && { has_ended "$WITNESS_PSQL" questions || [ "$((QUESTION == 0 ? 0 : NOW - QUESTION))" -ge 600 ]; }; then
+	if [ -n "$WITNESS_PSQL" ] && { has_ended "$WITNESS_PSQL" "$QUESTIONS" || [ "$((QUESTION == 0 ? 0 : NOW - QUESTION))" -ge 600 ]; }; then
 		close_witness_session
 		return 1
 	fi
@@ -142,9 +148,9 @@ withdraw_in_session() {
 # An error ends psql, so that it never repeats the values of an earlier answer.
 open_witness_session() {
 	SESSION_WITNESS=${BEST_WITNESS:-${WITNESSES%% *}}
-	rm -f "$RUN/questions" && mkfifo "$RUN/questions" || return 1
-	exec 4<>"$RUN/questions"
-	ASK_CONNECT_S=5 peer_psql exec_peer_session "$SESSION_WITNESS" -v ON_ERROR_STOP=1 <"$RUN/questions" >&6 2>/dev/null 4>&- 7<&- 8>&- &
+	[ -p "$RUN/$QUESTIONS" ] || { in_background mkfifo "$RUN/$QUESTIONS" && return 1; }
+	exec 4<>"$RUN/$QUESTIONS"
+	ASK_CONNECT_S=5 peer_psql exec_peer_session "$SESSION_WITNESS" -v ON_ERROR_STOP=1 <"$RUN/$QUESTIONS" >&6 2>/dev/null 4>&- 7<&- 8>&- &
 	WITNESS_PSQL=$!
 }
 
@@ -165,13 +171,24 @@ note_answer() {
 close_witness_session() {
 	[ -n "$WITNESS_PSQL" ] || return 0
 	exec 4>&-
-	if has_ended "$WITNESS_PSQL" questions; then
+	if has_ended "$WITNESS_PSQL" "$QUESTIONS"; then
 		forget_job "$WITNESS_PSQL"
 	elif [ "$HAS_ANSWERED" = yes ]; then
 		end_job "$WITNESS_PSQL"
+		replace_questions
 	else
 		in_background abandon_login "$WITNESS_PSQL"
 		forget_job "$WITNESS_PSQL"
+		replace_questions
 	fi
 	WITNESS_PSQL='' QUESTION=0 WITHDRAWS=no HAS_ANSWERED=no
+}
+
+# Give the next session a FIFO that no earlier psql can read. It is made in advance, because the main
+# loop must not wait for a program to be loaded from a hung disk.
+replace_questions() {
+	[ -z "$QUESTIONS" ] || in_background rm -f "$RUN/$QUESTIONS"
+	FIFO_NUMBER=$((FIFO_NUMBER + 1))
+	QUESTIONS=questions.$$.$FIFO_NUMBER
+	in_background mkfifo "$RUN/$QUESTIONS"
 }

@@ -8,7 +8,11 @@ from typing import Any
 from failoverd.config.models import Cluster
 from failoverd.config.policy import to_policy
 from failoverd.core.policy import RejoinChoice
-from failoverd.core.readiness.recovery_time import USUAL_MAX_LAG_MB, unseen_writes_to_allow_s
+from failoverd.core.readiness.recovery_time import (
+    USUAL_COMMIT_STALL_S,
+    USUAL_MAX_LAG_MB,
+    unseen_writes_to_allow_s,
+)
 from failoverd.setup.editing.yaml_edit import flow
 
 Settings = Mapping[str, Mapping[str, Any]]
@@ -29,6 +33,7 @@ def missing_settings(cluster: Cluster) -> Settings:
     if cluster.failover.max_data_loss:
         seconds = unseen_writes_to_allow_s(to_policy(cluster))
         failover = {"max_unseen_writes": f"{seconds}s", "max_data_loss": f"{USUAL_MAX_LAG_MB}MB"}
+    failover["max_commit_stall"] = f"{USUAL_COMMIT_STALL_S}s"
     failover |= {"cooldown_mode": "prefer_restart", "restart_without_standbys": True}
     written = cluster.failover.model_fields_set
     settings = {"failover": {key: value for key, value in failover.items() if key not in written}}
@@ -63,6 +68,8 @@ def explanation(settings: Settings, *, is_strict: bool = False) -> str:
         )
     elif "fencing" in settings and not is_strict:
         lines.append("    Your limits on data loss stay as they are.")
+    if stall := failover.get("max_commit_stall"):
+        lines.append(f"  - A primary that cannot commit for {stall} is replaced.")
     if "restart_without_standbys" in failover:
         lines += [
             "  - A crashed primary is restarted even while a standby is unreachable.",

@@ -117,6 +117,16 @@ WRITING = (
         note="on_unwritable: failover; fenced once the storage is back",
     ),
     Condition(
+        "the WAL storage hangs for longer than its limit",
+        "stalled",
+        freeze_wal_until_blocked,
+        own=True,
+        prepare=wal_on_ext4,
+        sections={"failover": {"max_commit_stall": "10s"}, "dead_man": False},
+        fails_over=True,
+        note="max_commit_stall: 10s; fenced once the storage is back",
+    ),
+    Condition(
         "crash recovery lasts longer than its limit",
         "recovering",
         lose_a_backend,

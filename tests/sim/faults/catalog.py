@@ -14,7 +14,7 @@ from tests.sim.faults.boots import BOOTS, SCRIPTED_BOOTS
 from tests.sim.faults.daemons import DAEMONS
 from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.faults.followers import FOLLOWERS
-from tests.sim.faults.hosts import SCRIPTED_STOPS, SERVERS, STORAGE
+from tests.sim.faults.hosts import SCRIPTED_STOPS, SERVERS, STALLS, STORAGE
 from tests.sim.faults.images import IMAGES
 from tests.sim.faults.keepers import KEEPERS, LOST_WAL
 from tests.sim.faults.leases import LEASES
@@ -37,7 +37,7 @@ HANDLERS: dict[str, Injector] = {
     **LEASES, **FOLLOWERS, **SCRIPTED_STOPS,
     **STORAGE, **BOOTS, **SCRIPTED_BOOTS, **WATCHERS, **RESTORES, **KEEPERS, **LOST_WAL,
     **SITES, **IMAGES, **BACKUP_RESTORES, **SAFEGUARDS, **SURPRISES, **SHUTDOWNS,
-    **SCRIPTED_SHUTDOWNS, **UPKEEP, **OVERLOADS,
+    **SCRIPTED_SHUTDOWNS, **UPKEEP, **OVERLOADS, **STALLS,
 }  # fmt: skip
 TROUBLE_BEGINS, TROUBLE_ENDS = 4.0, 40.0
 DEADLY = (
@@ -244,6 +244,22 @@ def draw_overloads(rng: random.Random) -> tuple[Fault, ...]:
     for _ in range(rng.choice((0, 1, 1, 2))):
         kind, when = rng.choice(BESIDE_OVERLOADS), at + rng.uniform(-2.0, lasts)
         whom = rng.choice(("failover", "switchover", "pause")) if kind == "order" else _whom(rng)
+        faults.append(Fault(when, kind, whom, _duration(rng), rng.randrange(60)))
+    return tuple(sorted((f for f in faults if f.at + f.lasts < 57.0), key=lambda f: f.at))
+
+
+BESIDE_STALLS = ("disk hangs", "crash", "power loss", "daemon dies", "ssh broken",
+                 "cut from standbys", "locked catalog", "order")  # fmt: skip
+
+
+def draw_stalls(rng: random.Random) -> tuple[Fault, ...]:
+    """Draw a primary that cannot commit, and up to two faults, mostly around its failover."""
+    at, lasts = rng.uniform(7.0, 11.0), rng.uniform(14.0, 42.0)
+    kind = rng.choice(("disk hangs", "disk hangs", "disk stalls", "disk full"))
+    faults = [Fault(at, kind, "writer", lasts)]
+    for _ in range(rng.choice((0, 1, 1, 2))):
+        kind, when = rng.choice(BESIDE_STALLS), at + rng.triangular(-2.0, 30.0, 22.0)
+        whom = rng.choice(("failover", "pause")) if kind == "order" else _whom(rng)
         faults.append(Fault(when, kind, whom, _duration(rng), rng.randrange(60)))
     return tuple(sorted((f for f in faults if f.at + f.lasts < 57.0), key=lambda f: f.at))
 

@@ -96,6 +96,16 @@ def _disk_stalls(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     return resume
 
 
+def _disk_hangs(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
+    host.is_disk_hung = True
+
+    def resume() -> None:
+        host.is_disk_hung = False
+        s.world.release(host.server)
+
+    return resume
+
+
 def _half_hang(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     server, life = host.server, host.server.life
     server.postmaster_stopped = server.postmaster
@@ -186,6 +196,8 @@ def _wal_unreadable(s: Stage, f: Fault, host: Host) -> None:
 
 
 STORAGE: dict[str, Injector] = {"disk stalls": _disk_stalls, "WAL unreadable": _wal_unreadable}
+
+STALLS: dict[str, Injector] = {"disk hangs": _disk_hangs}
 
 SCRIPTED_STOPS: dict[str, Injector] = {"smart stop": _smart_stop}
 

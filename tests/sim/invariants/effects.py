@@ -160,7 +160,7 @@ class EffectChecks:
 
     def _check_fence(self, running: RunningEffect, effect: effects.Fence, action: str) -> None:
         name, node, truth = running.d.name, effect.node, self._truths[running]
-        if effect.mode is StopMode.IMMEDIATE and node in truth.primaries:
+        if effect.mode is StopMode.IMMEDIATE and not effect.is_forced and node in truth.primaries:
             self.fail(f"{name} sends '{action}' to {node}, which answers again")
         if action != "power off":
             return

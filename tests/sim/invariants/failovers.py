@@ -65,8 +65,19 @@ class Failovers:
         # A restarted daemon cannot tell a forward clock jump from time that really passed.
         jumped = d.wall_forward > known.forward_then and d.restarts > known.restarts_then
         self._check_waited(d, primary, incident.diagnosis)
+        if incident.diagnosis == "stalled":
+            self._check_stalled(d, primary)
         if not jumped:
             self._check_rate_limits(d, known, after, incident.diagnosis)
+
+    def _check_stalled(self, d: Daemon, primary: NodeName) -> None:
+        """Check that the clients were without commits for about half of the limit, at least."""
+        limit_s = d.policy.max_commit_stall_s
+        assert limit_s is not None
+        ages_s = (self.world.now - a.at for a in self.world.acknowledged if a.node == primary)
+        served_s = len({int(age_s) for age_s in ages_s if age_s < limit_s})
+        if served_s > 0.75 * limit_s:
+            self.fail(f"{d.name} calls {primary} stalled, which committed in {served_s} seconds")
 
     def check_order(self, d: Daemon, due: StepDone) -> None:
         starts = isinstance(due.event, OperatorFailover) and isinstance(due.after.state, Fencing)

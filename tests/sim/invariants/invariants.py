@@ -294,6 +294,9 @@ class Invariants:
         key = (d.name, server.name)
         if server.name != d.machine.memory.primary or d.machine.promotion_requested:
             return
+        if d.machine.incident is not None and d.machine.incident.is_forced:
+            self._check_forced_stop(d, server, act)
+            return
         by_policy = Choice.FAILOVER in (d.policy.on_half_hung, d.policy.on_unwritable)
         heard = act.began - self.beliefs.unheard_at.get(key, 0.0) > 5.0
         silent = self.visibility.silent_at.get(key, 0.0)
@@ -313,6 +316,13 @@ class Invariants:
         if patient and act.began - silent > 3.5 + 2 * slow:
             self.fail(f"{d.name} stops {server.name}, which has answered all the time")
 
+    def _check_forced_stop(self, d: Daemon, server: Server, act: Act) -> None:
+        """Check that only an operator stops a primary that has been well for a while (rule 36)."""
+        slow_s = max((*self.world.slow.values(), self.world.hosts[server.name].slow_acts, 0.0))
+        well_s = act.began - self.visibility.bad_at.get((d.name, server.name), 0.0)
+        if act.automatic and well_s > d.policy.threshold_s + 2 * slow_s:
+            self.fail(f"{d.name} stops {server.name}, which has been well for {well_s:.1f} s")
+
     def _freezing(self, act: Act) -> None:
         d = next((d for d in self.daemons if d.name == act.by), None)
         if d is None or not d.alive or d.machine.memory.primary is None:
@@ -323,7 +333,8 @@ class Invariants:
             armed = (d.name, act.epoch) in self.armed_at_freeze
             can_log_in = not self.world.hosts[primary.name].ssh_broken
             reached = can_log_in and self.world.both_ways(d.name, primary.name)
-            if armed and (not reached or d.machine.state.attempt):  # type: ignore[union-attr]
+            state = d.machine.state
+            if armed and (not reached or state.attempt or state.incident.is_forced):
                 return  # freezing the standbys is part of a dead-man fence
             told = [a for a in self.world.acknowledged[-4:] if a.node == primary.name]
             serves = primary.may_commit() and not primary.stopped and self._runs(primary)

@@ -45,7 +45,7 @@ class Visibility:
             if well:
                 self.ok_at[key] = now
                 self.boots[key] = host.boot
-            if not well or host.disk_full or host.refuses_ssh or not alive:
+            if not well or host.disk_full or host.is_disk_hung or host.refuses_ssh or not alive:
                 self.bad_at[key] = now
             elif not host.server.recovery:
                 saw_well.add(node)

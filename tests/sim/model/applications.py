@@ -67,7 +67,7 @@ def _session_can_commit(world: World, name: NodeName, life: int) -> bool:
         server.life == life
         and server.processes
         and server.has_applications
-        and not server.stopped
+        and not (server.stopped or host.is_disk_hung)
         and not server.recovery
         and world.now >= server.ready_at
         and host.runs

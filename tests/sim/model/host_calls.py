@@ -69,6 +69,12 @@ def _run(world: World, host: Host, act: Act, timeout_s: float, sent: HostCall) -
     host.calls.append(sent)
     world.happened("call", (host, sent))
     boot, answer = host.boot, None
+    killed_at = world.now + timeout_s + 1.0
+    while host.is_disk_hung and act.expires and act.verb != "dead_man_renew":
+        yield 0.25  # An action stores its epoch first.
+        if world.now >= killed_at:
+            host.calls.remove(sent)
+            return None
     if (yield from work(host, CALL_COST_S, timeout_s + 1.0)) and host.boot == boot:
         answer = yield from _until_logout(host, perform(world, host.clone or host, act))
     host.calls.remove(sent)

@@ -96,6 +96,7 @@ def facts(world: World, host: Host, seen_at: float) -> HostFacts:
         epoch=Epoch(host.epoch),
         is_epoch_owned=None if host.watcher is None else bool(host.owner),
         dead_man=switch_status(host),
+        has_disk_fault=host.is_disk_hung or host.disk_full,
         start_gate=host.gate,
         start_requested=host.start_requested,
         recorded_timeline=_recorded_timeline(host),

@@ -162,6 +162,7 @@ def _fields_of(facts: HostFacts) -> dict[str, object]:
     return {
         **{name: getattr(facts, name) for name in _PRINTED_AS_THEY_ARE},
         "uptime": facts.uptime_s,
+        "disk_fault": facts.has_disk_fault,
         "epoch_owned": facts.is_epoch_owned,
         "shutting_down": facts.is_host_shutting_down,
         "guard_predates_boot": facts.guard_predates_boot,

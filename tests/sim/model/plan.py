@@ -30,6 +30,7 @@ from tests.sim.faults.catalog import (
     draw_overloads,
     draw_shutdowns,
     draw_site_faults,
+    draw_stalls,
     draw_watcher_faults,
 )
 from tests.sim.model.postgres import SyncNames
@@ -135,6 +136,8 @@ SHUTDOWN_SEEDS = 4_000_000
 """Seeds from this one on shut hosts of a cluster from `failoverd setup` down in order."""
 OVERLOAD_SEEDS = 5_000_000
 """Seeds from this one on lock catalogs and slow hosts down, and use the real probes."""
+STALL_SEEDS = 6_000_000
+"""Seeds from this one on keep the primary from committing, and use the real probes."""
 
 
 def setup_policy(names: tuple[NodeName, ...]) -> Policy:
@@ -144,6 +147,7 @@ def setup_policy(names: tuple[NodeName, ...]) -> Policy:
         dead_man=DeadManPolicy(5.0),
         max_data_loss_bytes=128 << 20,
         max_unseen_writes_s=10.0,
+        max_commit_stall_s=20.0,
         cooldown_mode=CooldownMode.PREFER_RESTART,
         restart_without_standbys=True,
         can_rejoin=True,
@@ -155,6 +159,9 @@ def setup_policy(names: tuple[NodeName, ...]) -> Policy:
 
 def plan_of(seed: int) -> Plan:
     plan = _basic_plan(seed)
+    if seed >= STALL_SEEDS:
+        rng = random.Random(seed * 53 + 37)
+        return replace(_with_overloads(plan, rng), faults=draw_stalls(rng))
     if seed >= OVERLOAD_SEEDS:
         return _with_overloads(plan, random.Random(seed * 47 + 31))
     if seed >= SHUTDOWN_SEEDS:

@@ -247,6 +247,8 @@ class Host:
     epoch: int = 0
     owner: str = ""
     disk_full: bool = False
+    is_disk_hung: bool = False
+    """Whether every write to its disks waits. Reads are served from the cache."""
     restarts: bool = False
     """Whether a service manager restarts the server when it dies."""
     enabled: bool = True

@@ -21,11 +21,12 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.reserved_names import slot_name
 from failoverd.core.facts.values import Instant, NodeName, SystemIdentifier, Timeline
+from failoverd.probe.activity import ActivityProbe
 from failoverd.probe.node import HESITATION_S, Attention
 from tests.sim.model.connections import Session, connect_outcome, held_outcome, look, ssh_refusal
 from tests.sim.model.host_program import facts
 from tests.sim.model.kernel import Steps
-from tests.sim.model.postgres import RECORD_BYTES, Server, lsn
+from tests.sim.model.postgres import RECORD_BYTES, Server, lsn, position_of
 from tests.sim.model.upkeep_verbs import backup_slots
 from tests.sim.model.world import World
 
@@ -46,6 +47,7 @@ class ProbeState:
     last_host: HostReport = field(default_factory=HostReport)
     last_write: Look = NOT_TRIED
     last_fresh: Look = NOT_TRIED
+    activity: ActivityProbe = field(default_factory=ActivityProbe)
     host_seen_at: deque[float] = field(default_factory=lambda: deque[float](maxlen=2))
     """The times of the last two host probes, by the simulation's clock."""
 
@@ -87,7 +89,7 @@ def round_of(
     if waits:
         yield max(0.0, limit - (world.now - true_began))
     if server is not None:
-        probe.last_server = server
+        server = probe.last_server = _with_activity(server, probe)
     if write.outcome is not Outcome.NOT_TRIED:
         probe.last_write = write
     if host is not None:
@@ -106,6 +108,12 @@ def round_of(
         cause=cause,
         our_fault=daemon.stalled_since(true_began),
     )
+
+
+def _with_activity(server: ServerFacts, probe: ProbeState) -> ServerFacts:
+    position = server.written_lsn or server.received_lsn
+    row = {"next_xid": position and position_of(position), "outcomes": "c", "inserted_lsn": None}
+    return replace(server, activity=probe.activity.update(row, server))
 
 
 def look_by_sql(
@@ -205,6 +213,8 @@ def _senders(world: World, server: Server) -> tuple[Sender, ...]:
 def _write(world: World, server: Server, began: float) -> Look:
     if world.hosts[server.name].disk_full:
         return look(Outcome.FAILING, began, began + 0.01, "no space left on device")
+    if world.hosts[server.name].is_disk_hung:
+        return look(Outcome.TIMED_OUT, began, began + 1.0)
     world.commit(server, "check local")
     world.release(server)
     return look(Outcome.OK, began, began + 0.01)

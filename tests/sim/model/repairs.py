@@ -21,7 +21,7 @@ def end_all_faults(world: World, daemons: list[Daemon], unattended: bool) -> Non
     for target in world.targets.values():
         target.down = False
     for host in world.hosts.values():
-        host.paused = host.disk_full = host.ssh_broken = False
+        host.paused = host.disk_full = host.is_disk_hung = host.ssh_broken = False
         host.answers_lost, host.slow_acts = 0, 0.0
         host.late_answers_s = host.start_stalls_s = 0.0
         host.agent = "honest" if host.agent in ("slow", "late", "broken", "lying") else host.agent

@@ -32,8 +32,9 @@ from failoverd.effects import (
     wal_consumers,
 )
 from failoverd.host_program import status_query
-from failoverd.probe import last_login, write_check
+from failoverd.probe import last_login
 from failoverd.probe import server as server_probe
+from failoverd.transport import write_check
 from tests.sim.model import logical_slots
 from tests.sim.model.kernel import Steps
 from tests.sim.model.postgres import PORT, RECORD_BYTES, Host, Server, lsn
@@ -167,7 +168,9 @@ def _write_and_wait(q: Query) -> Steps:
 def _status(q: Query) -> Row:
     return {
         "facts": facts_of_server(q.world, q.host.name, 0.0, ProbeState()),
-        "inserted_lsn": len(q.server.wal),
+        "inserted_lsn": str(lsn(len(q.server.wal))),
+        "next_xid": q.server.received if q.server.recovery else len(q.server.wal),
+        "outcomes": "c",
         "replayed_lsn": q.server.received,
         "settings_loaded": "",
         "other_sessions": 0,
@@ -186,10 +189,19 @@ def _lock_wait(q: Query) -> Row | None:
     return {"pid": 1, "statement": "vacuum full pg_authid", "is_idle": False}
 
 
-def _write_check(q: Query) -> None:
+def _write_check(q: Query) -> Steps | None:
     _check_writable(q)
+    life = q.server.life
+
+    def wait_for_disk() -> Steps:
+        while q.host.is_disk_hung and q.server.life == life and q.server.postmaster:
+            yield 0.25
+
+    if q.host.is_disk_hung:
+        return wait_for_disk()
     q.world.commit(q.server, "check local")
     q.world.release(q.server)
+    return None
 
 
 def _alter_system(q: Query) -> None:
@@ -294,6 +306,7 @@ STATEMENTS: dict[str, Simulate] = {
     last_login.IS_LOGGED: lambda q: None,
     write_check.WRITE_ACTIVITY: lambda q: {"transactions": len(q.server.wal), "may_fail": False},
     write_check.WRITE_CHECK: _write_check,
+    write_check.WRITE_WITH_ROOM: _write_check,
     "rollback": lambda q: None,
 }
 

@@ -105,6 +105,8 @@ class Watcher:
     _crash_starts: int = 0
     _is_spared: bool = False
     _suspended: float = -math.inf
+    _sampled: float = -math.inf
+    _advanced: float = -math.inf
     _stalled: float = -math.inf
     _refused: float = -math.inf
     _held: float = -math.inf
@@ -268,7 +270,10 @@ class Watcher:
         if self.lease is not None and self.lease.mode == "gated" and world.can_commit(self.host):
             world.set_views(server, frozenset({self.name}))
         if not server.recovery:
-            self._last_position = self._acknowledged_position()
+            position, self._sampled = self._acknowledged_position(), world.now
+            if position != self._last_position:
+                self._advanced = world.now
+            self._last_position = position
             self._samples.append((world.now, self._last_position))
             self._cover_samples()
         if self.renewal is not None and self.renewal[2] == server.life:
@@ -392,7 +397,9 @@ class Watcher:
             return ""
         if now - self.renewed >= HOLD_S and now - self._held >= HOLD_S / 2:
             return "no daemon renews it"
-        is_behind = now - self._covered > lease.grant_s - RELEASE_LEAD_S
+        is_idle = self._sampled > max(self._advanced, self._covered)
+        idle_s = self._sampled - max(self._advanced, self._covered) if is_idle else 0.0
+        is_behind = now - self._covered - idle_s > lease.grant_s - RELEASE_LEAD_S
         return "every witness lags, or the lag cannot be measured" if is_behind else ""
 
     def _take_hold(self, lease: Lease, name: NodeName) -> Steps:

@@ -137,7 +137,7 @@ class World:
         server = host.server
         if not host.runs or server.postmaster or server.orphan or host.disk_full:
             return False
-        if host.shutdown is not None or host.lacks_data:
+        if host.shutdown is not None or host.lacks_data or host.is_disk_hung:
             return False
         if host.starts_fail or server.placeholders:
             self.log(name, f"is started by {by}, and fails")
@@ -340,7 +340,7 @@ class World:
     # Replication.
 
     def can_flush(self, host: Host) -> bool:
-        is_stalled = host.server.stopped or host.server.receiver_stalled
+        is_stalled = host.server.stopped or host.server.receiver_stalled or host.is_disk_hung
         return host.runs and not is_stalled and not host.disk_full
 
     def streams(self, standby: Server, upstream: Server) -> bool:
@@ -487,7 +487,8 @@ class World:
 
     def release(self, server: Server) -> None:
         """Acknowledge the waiting commits that enough standbys have flushed."""
-        if not server.processes or server.stopped or not self.hosts[server.name].runs:
+        host = self.hosts[server.name]
+        if not server.processes or server.stopped or not host.runs or host.is_disk_hung:
             return
         left: list[Waiting] = []
         sync = None if self.skips_wait(server) else server.sync
@@ -532,7 +533,8 @@ class World:
 
     def can_commit(self, host: Host) -> bool:
         server = host.server
-        return host.runs and server.serving(self.now) and not server.recovery and not host.disk_full
+        has_disk = not (host.disk_full or host.is_disk_hung)
+        return host.runs and server.serving(self.now) and not server.recovery and has_disk
 
     def views(self, server: Server) -> frozenset[str]:
         """Return the watchers' views that a query on the server would find."""

@@ -56,8 +56,8 @@ DECISION = of(
     ),
     (
         "shoot-the-living",
-        "            return StopMode.IMMEDIATE\n",
-        "            return StopMode.FAST\n",
+        "Diagnosis.UNCLEAR:\n            return StopMode.IMMEDIATE\n",
+        "Diagnosis.UNCLEAR:\n            return StopMode.FAST\n",
         "A primary that hung is stopped although the last look finds it well.",
     ),
     (

@@ -62,8 +62,6 @@ OTHERS = [
          "A pause ends a failover in the middle."),
         ("order-in-procedure", "Settling):\n        return IN_PROGRESS\n    if restore.goes_back(", "Settling):\n        pass\n    if restore.goes_back(",
          "A second failover is ordered in the middle of one."),
-        ("order-against-partition", "    if diagnosis not in OVERRIDABLE and not is_unclear:\n", "    if False:\n",
-         "An order overrides that others reach the primary."),
     ),
     *of(
         ("asks-before-it-writes", "        if records:\n            error, at", "        yield self._effects_to_start(decided.effects)\n        if records:\n            error, at",

@@ -27,6 +27,7 @@ from tests.sim.scenarios.rebuilds import ladder_scenarios, rebuild_scenarios
 from tests.sim.scenarios.restores import restore_scenarios
 from tests.sim.scenarios.rolling_restarts import rolling_restart_scenarios
 from tests.sim.scenarios.single_safeguard import single_safeguard_scenarios
+from tests.sim.scenarios.stalls import stall_scenarios
 from tests.sim.scenarios.unattended import unattended_scenarios
 
 PG1, PG2, PG3 = NAMES
@@ -96,6 +97,7 @@ def scenarios(every: int = 1) -> Iterator[tuple[str, Plan]]:
     yield from rolling_restart_scenarios(plan, 3 * every)
     yield from slot_scenarios(plan, 11 * every)
     yield from overload_scenarios(plan)
+    yield from stall_scenarios(plan)
 
 
 def _plain() -> Iterator[tuple[str, Plan]]:
@@ -244,9 +246,12 @@ def _not_dead() -> Iterator[tuple[str, Plan]]:
             f"not dead: {kind}",
             plan(Fault(5.0, kind, "writer", lasts, 1), agents=HONEST, failovers=0),
         )
+    cut = Fault(5.0, "cut from daemon", "writer", 20.0, 1)
     yield "not dead: cut from all daemons, an order", plan(
-        Fault(5.0, "cut from daemon", "writer", 20.0, 1), Fault(9.0, "order", "failover"),
-        Fault(12.0, "order", "vouch"), agents=HONEST, failovers=0,
+        cut, Fault(12.0, "order", "vouch"), agents=HONEST, failovers=0
+    )  # fmt: skip
+    yield "not dead: cut from all daemons, an operator insists", plan(
+        cut, Fault(9.0, "order", "failover"), agents=HONEST
     )  # fmt: skip
     for lasts in (0.3, 1.0):
         yield (

@@ -72,6 +72,9 @@ def test_file_permission_error_is_distinguished_from_missing_privilege():
     in_french = server_error("42501", "n'a pas pu ouvrir le fichier", F="md.c")
     assert sql_outcome(in_french, connecting=False)[0] is Outcome.FAILING
     assert sql_outcome(server_error("42501"), connecting=False)[0] is Outcome.MISCONFIGURED
+    for source_file in ("controldata_utils.c", "of_a_later_version.c"):
+        unlisted = server_error("42501", "Permission denied", F=source_file)
+        assert sql_outcome(unlisted, connecting=False)[0] is Outcome.FAILING
     read_only = server_error("42501", 'could not open file "base/5/1": Read-only file system')
     assert sql_outcome(read_only, connecting=False)[0] is Outcome.FAILING
 

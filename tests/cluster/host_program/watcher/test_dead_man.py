@@ -235,6 +235,14 @@ async def test_lease_without_renewals_is_released_after_its_marker_is_dropped(ga
     assert postgres.postmaster_pid(gated.server) == postmaster
 
 
+def commit_until_released(gated):
+    def is_released():
+        postgres.sql(gated.server, "select pg_logical_emit_message(true, '', '');")
+        return gated.watcher().phase == "released"
+
+    wait_until(is_released, "the lease is released", timeout_s=40)
+
+
 @pytest.mark.long
 async def test_lease_is_released_if_its_witness_lags_while_the_daemon_is_away(gated, standby):
     postmaster = postgres.postmaster_pid(gated.server)
@@ -242,7 +250,9 @@ async def test_lease_is_released_if_its_witness_lags_while_the_daemon_is_away(ga
     receiver = postgres.sql(standby, "select pid from pg_stat_wal_receiver;")
     os.kill(int(receiver), signal.SIGSTOP)
     postgres.sql(gated.server, "create table unseen as select 1;")
-    gated.wait_for_phase("released")
+    gated.wait_for_beat(uptime_cs() + GRANT_CS + 100)
+    assert gated.watcher().phase == "armed", "time without a commit adds nothing to the loss"
+    commit_until_released(gated)
     assert (postgres.postmaster_pid(gated.server), markers(standby)) == (postmaster, [])
 
 
@@ -256,7 +266,7 @@ async def test_lease_is_kept_if_its_witness_lacks_only_commits_that_still_wait(g
     gated.wait_for_beat(uptime_cs() + GRANT_CS + 100)
     assert gated.watcher().phase == "armed"
     postgres.sql(gated.server, waits.replace("*", ""))
-    gated.wait_for_phase("released")
+    commit_until_released(gated)
 
 
 @pytest.mark.long

@@ -58,7 +58,7 @@ class Disk:
         """Create an empty file system, or a copy of `image`."""
         self.place, self.file_system = place, file_system
         self._image = place.with_suffix(".img")
-        self._is_frozen = False
+        self._is_frozen = self._has_failed = False
         place.mkdir()
         if image:
             run(["cp", "--sparse=always", image, self._image], timeout_s=600)
@@ -153,8 +153,15 @@ class Disk:
             name = Path("/sys/dev/block", self.device).resolve().name
             Path("/sys/fs/ext4", name, "trigger_fs_error").write_text("the lab's error\n")
 
+    def fail(self) -> None:
+        """Return an I/O error for every access until `remount`, like a detached cloud volume."""
+        self.cut_power(keep_metadata=False)
+        self._has_failed = True
+
     def cut_power(self, *, keep_metadata: bool) -> None:
         """Stop the file system without writing any file's data. `remount` must follow."""
+        if self._has_failed:
+            return  # XFS opens nothing any more.
         flags = FLUSH_LOG if keep_metadata and not self._is_frozen else DO_NOT_FLUSH_LOG
         with self._opened() as descriptor:
             fcntl.ioctl(descriptor, SHUTDOWN, struct.pack("I", flags))
@@ -172,6 +179,7 @@ class Disk:
     def remount(self, image: Path | None = None) -> None:
         """Mount the disk again, which replays its journal. `image` replaces its contents."""
         unmount(self.place)
+        self._has_failed = False
         deadline = time.monotonic() + 1
         while self._is_attached() and time.monotonic() < deadline:
             time.sleep(0.005)

@@ -21,7 +21,7 @@ import signal
 import subprocess
 import time
 import uuid
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import Enum
 from pathlib import Path
 from typing import ClassVar, Self
@@ -236,9 +236,9 @@ class PoweredHost(BootedHost):
             disk.thaw()
         super().stop()
 
-    def limit_disks(self, writes_per_s: int | None) -> None:
+    def limit_disks(self, writes_per_s: int | None, disks: Sequence[Disk] = ()) -> None:
         """Slow down each disk to that many write requests per second, until None or a power cut."""
-        self._group.limit_writes([disk.device for disk in self.disks], writes_per_s)
+        self._group.limit_writes([disk.device for disk in disks or self.disks], writes_per_s)
 
     def _cut_power(self, *, keep_metadata: bool) -> None:
         if self.has_halted:

@@ -136,10 +136,10 @@ def test_failover_for_an_unclear_diagnosis_begins_with_the_fence():
     assert daemon.machine.state.mode is StopMode.IMMEDIATE
 
 
-def test_failover_for_an_unclear_diagnosis_is_refused_while_a_standby_hears_the_primary():
+def test_failover_for_an_unclear_diagnosis_waits_for_a_fence_although_a_standby_hears():
     daemon = watching().sees(dead(boot="another"), streaming())
     assert daemon.machine.diagnosis is Diagnosis.UNCLEAR
-    assert refusal(daemon, FAILOVER)
+    assert daemon.told(FAILOVER).asked(Fence)
 
 
 def test_confirmation_needs_no_blocked_failover():

@@ -203,14 +203,12 @@ def test_resume_before_primary_is_known_returns_to_starting():
 @pytest.mark.parametrize(
     ("primary", "standby"),
     [
-        (gone(), streaming(age=-0.5)),
         (gone(), gone()),
-        (says(Outcome.MISCONFIGURED), streaming()),
         (dead(), gone()),
         (healthy(), gone()),
     ],
 )
-def test_manual_failover_is_refused_on_veto_blindness_or_no_candidate(primary, standby):
+def test_manual_failover_is_refused_on_blindness_or_no_candidate(primary, standby):
     assert refused(watching().sees(primary, standby), FAILOVER) is not None
 
 

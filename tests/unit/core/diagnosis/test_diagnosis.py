@@ -8,9 +8,9 @@ import pytest
 
 from failoverd.core.diagnosis.diagnosis import (
     FINE,
-    OVERRIDABLE,
     ROW_OF,
     ROWS,
+    UNKNOWN_PRIMARY,
     Diagnosis,
     FailsOver,
     calls_for_failover,
@@ -249,7 +249,8 @@ def test_diagnosis_calls_for_failover_only_if_allowed_and_past_threshold(diagnos
     }
     assert calls is (ROW_OF[diagnosis].fails_over not in {FailsOver.NEVER, *waits_by_policy})
     alive = replace(failed, failed_rounds=0)
-    assert not calls_for_failover(diagnosis, alive, PAIR, Instant(1000), Instant(1000))
+    at_once = calls_for_failover(diagnosis, alive, PAIR, Instant(1000), Instant(1000))
+    assert at_once is (diagnosis is D.STALLED)  # That diagnosis has had its own wait.
 
 
 def test_policy_controls_failover_of_stopped_half_hung_and_unwritable_primary():
@@ -303,9 +304,9 @@ def test_failing_journal_is_diagnosed_as_blind():
     assert memory.failed_rounds == 0
 
 
-def test_veto_and_blind_diagnoses_cannot_be_overridden():
-    assert {D.BLIND, D.PARTITIONED, D.SPLIT_BRAIN, D.DEMOTED, D.UNCLEAR}.isdisjoint(OVERRIDABLE)
-    assert FINE <= OVERRIDABLE
+def test_only_doubt_about_the_primarys_identity_refuses_an_operator():
+    assert {D.BLIND, D.SPLIT_BRAIN, D.DEMOTED} == UNKNOWN_PRIMARY
+    assert FINE.isdisjoint(UNKNOWN_PRIMARY)
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.diagnosis.diagnosis import OVERRIDABLE
+from failoverd.core.diagnosis.diagnosis import GONE, Diagnosis
 from failoverd.core.diagnosis.overload import OVERLOADED_SILENCE_S
 from failoverd.core.facts.cluster import UNANSWERED, Outcome
 from failoverd.core.state.states import Suspect
@@ -38,7 +38,7 @@ def rounds_until_failover(first, then, late_rounds, wal_bytes=100):
         daemon.sees(then, streaming(lag, age=rounds + 0.1, reach=Outcome.TIMED_OUT))
         if not isinstance(daemon.state, Suspect):
             return rounds
-        assert rounds < 3 or daemon.machine.diagnosis in OVERRIDABLE
+        assert rounds < 3 or daemon.machine.diagnosis in {Diagnosis.BUSY, *GONE}
     raise AssertionError("no failover began")
 
 

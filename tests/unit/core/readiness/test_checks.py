@@ -288,6 +288,8 @@ BROKEN = [
     ("restore_command", of_server(PG2, restore_command="scp postgres@192.0.2.11:/a/%f %p"), WARN,
      "fetches from pg1", "on another host"),
     ("restore_command", restoring_in_vain, FAIL, "exit status 127", "reset restore_command"),
+    ("one_primary", sees(PG1, is_near_wraparound=True), FAIL,
+     "is running out of transaction IDs", "vacuumdb --all"),
     ("writable_databases", sees(PG1, read_only_databases=("shop",)), WARN,
      "the database shop is set read-only", 'in database "shop" reset'),
     ("archiver", of_server(PG1, archiving_fails="000000010000000000000007"), WARN,
@@ -446,6 +448,8 @@ BROKEN = [
      "the failover waits until you confirm", "dead_man"),
     ("not_covered", writes_much_without_dead_man, WARN, "the failover waits",
      "max_data_loss: 128MB}   # an isolated asynchronous primary can then lose its last 10 s"),
+    ("not_covered", lambda s: replace(s, policy=replace(s.policy, max_commit_stall_s=None)), WARN,
+     "cannot commit", "failover: {max_commit_stall: 20s}"),
     ("not_covered", agent_would_be_skipped, WARN, "would not be powered off",
      "max_unseen_writes: 26s"),
 ]  # fmt: skip

@@ -7,6 +7,7 @@ __failoverd_cluster_defaults:
   failover:
     max_unseen_writes: 10s
     max_data_loss: 128MB
+    max_commit_stall: 20s
     cooldown_mode: prefer_restart
     restart_without_standbys: true
   fencing:

@@ -1,0 +1,31 @@
+"""What a server shows of the applications' commits, and how long a test commit may take."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from failoverd.core.facts.values import Instant
+
+SLOW_COMMIT_S = 2.0
+"""A test commit that takes longer counts as failed, unless `detection.timeout` is longer."""
+
+OUT_OF_TRANSACTION_IDS = "54000"
+"""The SQLSTATE with which a server refuses writes to prevent a wraparound."""
+
+WHAT_HOLDS_BACK_VACUUM = (
+    "a replication slot with an old xmin (pg_replication_slots), a prepared transaction"
+    " (pg_prepared_xacts) or a long transaction (pg_stat_activity)"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Activity:
+    """The write transactions that have ended on a server, or were replayed, between two polls."""
+
+    since: Instant
+    commits: int
+    aborts: int
+    wal_bytes: int
+    """The WAL that a primary has flushed, or a standby has received."""
+    committed_at: Instant | None
+    """When a poll last saw commits. It may be an earlier one."""

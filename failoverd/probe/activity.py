@@ -1,0 +1,66 @@
+"""Count a server's commits from poll to poll, and notice when they may have begun to fail."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any
+
+from failoverd.core.facts.cluster import ServerFacts
+from failoverd.core.facts.commits import Activity
+from failoverd.core.facts.values import Instant, Lsn
+
+STEADY_POLLS = 3
+"""After this many polls in a row with commits, one without any is suspicious."""
+
+PAGE_HEADER_BYTES = 40
+
+
+class ActivityProbe:
+    """Compares each status of one server with the previous one."""
+
+    def __init__(self) -> None:
+        self._previous: tuple[Instant, int, Lsn] | None = None
+        self._committed_at: Instant | None = None
+        self._busy_polls = 0
+        self._had_unflushed_wal = False
+        self._tested_at = -math.inf
+        self._is_suspicious = False
+        self.do_writes_abort = False
+        """Whether most of the write transactions that ended last were aborted."""
+
+    def update(self, row: Mapping[str, Any], server: ServerFacts) -> Activity | None:
+        """Return what has happened since the last status, if that is known."""
+        next_xid, position = row.get("next_xid"), server.flushed_lsn or server.received_lsn
+        if next_xid is None or position is None:
+            return None
+        previous, self._previous = self._previous, (server.seen_at, next_xid, position)
+        if previous is None or next_xid < previous[1]:
+            return None
+        commits, aborts = _count(row["outcomes"] or "", next_xid - previous[1])
+        wal_bytes = max(0, position - previous[2])
+        inserted = Lsn.parse(row["inserted_lsn"]) if row["inserted_lsn"] else position
+        has_unflushed_wal = inserted - position > PAGE_HEADER_BYTES
+        is_flush_stuck = has_unflushed_wal and self._had_unflushed_wal and not wal_bytes
+        has_stopped = self._busy_polls >= STEADY_POLLS or aborts > 0 or is_flush_stuck
+        self._is_suspicious = not commits and (self._is_suspicious or has_stopped)
+        self._had_unflushed_wal = has_unflushed_wal
+        if commits or aborts:
+            self.do_writes_abort = aborts >= commits
+        self._busy_polls = self._busy_polls + 1 if commits else 0
+        self._committed_at = server.seen_at if commits else self._committed_at
+        return Activity(previous[0], commits, aborts, wal_bytes, self._committed_at)
+
+    def calls_for_test(self, now: Instant, rest_s: float) -> bool:
+        """Return whether commits have stopped, abort or hang, at most once every `rest_s`."""
+        if not self._is_suspicious or now - self._tested_at < rest_s:
+            return False
+        self._is_suspicious, self._tested_at = False, now
+        return True
+
+
+def _count(outcomes: str, transactions: int) -> tuple[int, int]:
+    """Estimate the commits and aborts among so many transactions from the latest outcomes."""
+    sample = outcomes[:transactions]
+    scale = transactions / len(sample) if sample else 0.0
+    return round(sample.count("c") * scale), round(sample.count("a") * scale)

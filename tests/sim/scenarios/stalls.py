@@ -1,0 +1,60 @@
+"""Primaries that run but cannot commit, and the faults that only look like that (rule 36)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+
+from tests.sim.faults.catalog import Fault
+from tests.sim.model.plan import NAMES, Plan, setup_policy
+
+AT = 8.0
+
+
+def stall_scenarios(plan: Callable[..., Plan]) -> Iterator[tuple[str, Plan]]:
+    pair = setup_policy(NAMES[:2])
+
+    def run(*faults: Fault, nodes: int = 2, **changes: object) -> Plan:
+        hosts = {"agents": ("",) * nodes, "gates": ("attached",) * nodes}
+        changes = {"policy": setup_policy(NAMES[:nodes]), "trouble_ends": 90.0, **changes}
+        return plan(*faults, has_real_probes=True, **hosts, **changes)
+
+    def replaced(*faults: Fault, within_s: float = 30.0, **changes: object) -> Plan:
+        return run(*faults, failovers=1, by=AT + within_s, **changes)  # type: ignore[arg-type]
+
+    def harmless(*faults: Fault, **changes: object) -> Plan:
+        return run(*faults, failovers=0, is_harmless=True, **changes)  # type: ignore[arg-type]
+
+    hang = Fault(AT, "disk hangs", "writer", 70.0)
+    strict = replace(pair, keeper=True, synchronous_managed=True, synchronous_strict=True)
+    yield "stall: the disk hangs", replaced(hang)
+    yield "stall: the disk hangs, with two standbys", replaced(hang, nodes=3)
+    yield "stall: the disk hangs, with the keeper", replaced(hang, policy=strict)
+    yield "stall: every process waits for the disk", replaced(replace(hang, kind="disk stalls"))
+    yield "stall: the disk is full", replaced(replace(hang, kind="disk full"))
+    for lasts_s in (20.5, 22.0, 24.0, 26.0):
+        yield f"stall: the disk returns after {lasts_s} s", run(replace(hang, lasts=lasts_s))
+    yield "stall: a snapshot freezes the disk", harmless(replace(hang, lasts=16.0))
+    yield "stall: every process waits briefly", harmless(Fault(AT, "disk stalls", "writer", 16.0))
+    yield (
+        "stall: the disk works for a moment",
+        replaced(replace(hang, lasts=9.0), replace(hang, at=AT + 10.5)),
+    )
+    yield (
+        "stall: shared storage hangs",
+        harmless(replace(hang, lasts=40.0), Fault(AT, "disk hangs", "a standby", 39.0)),
+    )
+    yield "stall: a standby's disk hangs", harmless(replace(hang, whom="a standby"))
+    yield "stall: only logins hang", harmless(Fault(AT, "half hang", "writer", 40.0))
+    yield (
+        "stall: the daemon restarts during the fence",
+        run(hang, Fault(AT + 23.0, "daemon dies", "writer", 1.0), failovers=1),
+    )
+    yield (
+        "stall: an operator orders the failover",
+        replaced(
+            hang,
+            Fault(AT + 16.0, "order", "failover"),
+            policy=replace(pair, max_commit_stall_s=None),
+        ),
+    )

@@ -1,0 +1,20 @@
+"""A primary that cannot commit is replaced in time, and no other one is (rule 36)."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.sim.scenarios.catalog import plan
+from tests.sim.scenarios.stalls import stall_scenarios
+from tests.sim.simulation import run_plan
+
+SCENARIOS = dict(stall_scenarios(plan))
+QUICK = ("stall: the disk hangs",)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [pytest.param(name, marks=() if name in QUICK else pytest.mark.long) for name in SCENARIOS],
+)
+def test_stall_violates_no_invariant(name):
+    assert run_plan(SCENARIOS[name]).broken == ""

@@ -1,0 +1,50 @@
+"""Commits are counted from poll to poll, and an early test follows when they may have stopped."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.values import Lsn
+from failoverd.probe.activity import ActivityProbe
+from tests.support.builders import HERE, server
+
+
+def polled(*polls):
+    """Poll once a second. Each has the next ID, the latest outcomes and the unflushed bytes."""
+    probe, activity = ActivityProbe(), None
+    for at, (next_xid, outcomes, unflushed) in enumerate(polls):
+        row = {
+            "next_xid": next_xid,
+            "outcomes": outcomes,
+            "inserted_lsn": str(Lsn(HERE + unflushed)),
+        }
+        activity = probe.update(row, replace(server(at, in_recovery=False), flushed_lsn=Lsn(HERE)))
+    return probe, activity
+
+
+@pytest.mark.parametrize(
+    ("next_xid", "outcomes", "counts"),
+    [(100, "cccccccc", (0, 0)), (102, "accccccc", (1, 1)), (180, "ciccaccc", (60, 10))],
+)
+def test_only_new_transactions_are_counted(next_xid, outcomes, counts):
+    _, activity = polled((100, "cccccccc", 0), (next_xid, outcomes, 0))
+    assert (activity.commits, activity.aborts) == counts
+
+
+@pytest.mark.parametrize(
+    ("polls", "is_due"),
+    [
+        pytest.param([(9, "c", 0)] * 5, False, id="idle"),
+        pytest.param([(9, "c", 0), (10, "c", 0), (10, "c", 0)], False, id="a single commit"),
+        pytest.param([(n, "c", 500) for n in range(9, 15)], False, id="busy"),
+        pytest.param([(min(n, 12), "c", 0) for n in range(9, 14)], True, id="commits stop"),
+        pytest.param([(9, "c", 0), (10, "a", 0)], True, id="aborts"),
+        pytest.param([(9, "c", 0), (9, "c", 500), (9, "c", 500)], True, id="unflushed WAL"),
+    ],
+)
+def test_early_test_needs_a_reason_and_is_not_repeated(polls, is_due):
+    probe, _ = polled(*polls)
+    assert probe.calls_for_test(10.0, 5.0) is is_due
+    assert not probe.calls_for_test(20.0, 5.0)
