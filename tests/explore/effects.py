@@ -74,11 +74,12 @@ def performed(
     if isinstance(effect, Promote):
         return standbys.promoted(world, effect, now)
     server = world[effect.node]  # type: ignore[union-attr]
-    if isinstance(effect, Fence) and not server.host and (world.agent or armed is not None):
+    can_act = server.host and not server.is_disk_hung
+    if isinstance(effect, Fence) and not can_act and (world.agent or armed is not None):
         return (
             powered_off(world, effect, now) if world.agent else expired(world, effect, now, armed)
         )
-    if not server.host:
+    if not can_act:
         return world, FAILED
     if isinstance(effect, ReadSettings):
         taken = requester.number and server.process == UP and server.frozen

@@ -48,7 +48,8 @@ def fenced(world: World, effect: Fence, now: Instant) -> tuple[World, Result]:
     server = world[effect.node]
     held_down = server.process == UP and server.recovery and server.guard
     if not held_down:
-        if effect.mode is StopMode.IMMEDIATE and server.process == UP and not server.recovery:
+        is_spared = effect.mode is StopMode.IMMEDIATE and not effect.is_forced
+        if is_spared and server.process == UP and not server.recovery:
             return world, StillAlive(EVIDENCE)
         if effect.mode is StopMode.DEAD_ONLY and server.process in (UP, HUNG):
             return world, StillAlive(EVIDENCE)

@@ -81,6 +81,7 @@ def moves(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
         yield "standbys seen", stale(node, policy)
     yield from replies(node, policy)
     yield from faults(node)
+    yield from stalls(node)
     yield from power(node)
     yield from host_shutdowns(node)
     yield from expiries(node)
@@ -199,6 +200,18 @@ def faults(node: Node) -> Iterator[tuple[str, Node]]:
             else:
                 by_hand = to(spent, recovery=True)
                 yield f"{name} is demoted by hand", replace(by_hand, changed_by_hand=True)
+
+
+def stalls(node: Node) -> Iterator[tuple[str, Node]]:
+    """Let the primary's disk hang, or a hung disk return."""
+    world, budget = node.world, node.budget
+    for name in world.names:
+        after = world.having(name, replace(world[name], is_disk_hung=not world[name].is_disk_hung))
+        if world[name].is_disk_hung:
+            yield f"the disk of {name} returns", replace(node, world=after)
+        elif name == node.machine.memory.primary and world[name].writable and budget.stalls:
+            spent = replace(budget, stalls=budget.stalls - 1)
+            yield f"the disk of {name} hangs", replace(node, world=after, budget=spent)
 
 
 def power(node: Node) -> Iterator[tuple[str, Node]]:

@@ -41,6 +41,8 @@ class Budget:
 
     crashes: int = 0
     hangs: int = 0
+    stalls: int = 0
+    """The primary's disk hangs. It may return at any time."""
     cuts: int = 0
     """The daemon loses contact with a primary that keeps running."""
     losses: int = 0
@@ -249,6 +251,8 @@ def first_in_line(node: Node) -> list[tuple[int, Effect]]:
             taken.add(line)
         found.append((visit, effect))
     readings = [(v, effect) for v, effect in found if isinstance(effect, FIRST)]
+    # A forced fence waits for the freezes. A run that takes the first reply must let them finish.
+    found.sort(key=lambda pending: isinstance(pending[1], Fence) and pending[1].is_forced)
     return readings[:1] or found
 
 

@@ -119,6 +119,8 @@ def _repair(world: World, name: NodeName, step: NextStep) -> World:
     if "synchronous_standby_names" in step.command:
         assert server.process == UP, f"a stopped server accepts no session: {step.summary}"
         return world.having(name, replace(server, synchronous=""))
+    if server.is_disk_hung and not step.command:
+        return world.having(name, replace(server, is_disk_hung=False))
     assert not step.command, f"the explorer has no model of this repair: {step.command}"
     assert server.process != UP, f"nothing is wrong with the server: {step.summary}"
     return world.having(name, replace(server, process=DEAD)).started_by_unit(name)

@@ -51,6 +51,7 @@ def report(
     reach = Look()
     if primary is not None and name != primary and server.host:
         reach = Look(_sql(world[primary]), now, now)
+    write = Look(Outcome.TIMED_OUT, now, now) if server.is_disk_hung else look
     return NodeReport(
         name=name,
         round=round_,
@@ -59,7 +60,7 @@ def report(
         fresh=look,
         server=facts,
         last_server=facts,
-        write=look if server.answers and not server.recovery else Look(),
+        write=write if server.answers and not server.recovery else Look(),
         host=_host_report(server, now),
         reach_primary=reach,
     )

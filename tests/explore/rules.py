@@ -172,7 +172,7 @@ def healed(node: Node) -> Node:
     """Return the state with no faults left, and all hosts and ungated servers running again."""
     world = shutdowns.finished(node.world)
     for name in world.names:
-        server = world[name]
+        server = replace(world[name], is_disk_hung=False)
         back = server.recovery or bool(server.guard)
         if server.process == HUNG:
             back = server.recovery

@@ -57,6 +57,8 @@ class Scenario:
                 restart_without_standbys=True,
                 fences_without_host=self.agent,
             )
+        if self.budget.stalls:
+            policy = replace(policy, max_commit_stall_s=4.0)
         if self.keeper:
             policy = replace(
                 policy, keeper=True, synchronous_managed=True, synchronous_strict=self.strict
@@ -247,6 +249,10 @@ SCENARIOS = {
         )
         for across in ("manual", "automatic")
     },
+    "stall: the daemon killed": _race(Budget(stalls=1, kills=1)),
+    "stall: the watcher releases its lease": _race(Budget(stalls=1, releases=1)),
+    "stall: an action that fails": _race(Budget(stalls=1, failures=1)),
+    "stall: a failover by command": _race(Budget(stalls=1, orders=ORDERS({"failover"}))),
     "shutdown: one host": _shutdown(Budget(shutdowns=1)),
     "shutdown: cancelled": _shutdown(Budget(shutdowns=1, cancellations=1)),
     "shutdown: both hosts": _shutdown(Budget(shutdowns=2, has_aftermath=False)),

@@ -8,7 +8,7 @@ from collections.abc import Callable, Hashable, Mapping
 from operator import attrgetter
 from typing import Any
 
-from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.diagnosis.memory import CommitStall, Memory
 from failoverd.core.facts.dead_man import Arming
 from failoverd.core.facts.divergence import DivergenceCount
 from failoverd.core.facts.evidence import Frozen, SavedSettings
@@ -114,7 +114,15 @@ def _memory(value: Memory, now: float, digits: int | None) -> Hashable:
         tuple(sorted(value.standby_timelines.items())), value.primary_lsn,
         value.primary_since > now - 1, shape(value.maintenance, now, digits),
         value.promise, value.keep_from, _receivers_away_s(value), value.claims_epoch_zero,
+        _stall(value.commit_stall),
     )  # fmt: skip
+
+
+def _stall(stall: CommitStall | None) -> Hashable:
+    """Return a key that stops growing soon after the limit of the scenarios."""
+    if stall is None:
+        return None
+    return min(5, round(stall.lasted_s)), min(2, round(stall.worked_s)), stall.is_due
 
 
 def _receivers_away_s(memory: Memory) -> Hashable:

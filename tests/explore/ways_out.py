@@ -29,6 +29,7 @@ from tests.explore.operator import describe, is_lost, survivors, take_step, wait
 from tests.explore.restarts import without_power
 from tests.explore.rules import Broken, check_site, invariants
 from tests.explore.state_keys import key
+from tests.explore.world import World
 
 STEADY_PROBES = 3
 """For how many probes the same steps must be offered before the operator takes them."""
@@ -164,9 +165,17 @@ def _is_still_running(step: NextStep, node: Node) -> bool:
 
 def _host_moves(node: Node) -> Iterator[tuple[str, Node]]:
     deliveries = keeper.deliveries(node.world) if node.world.keeper is not None else ()
-    changes = chain(shutdowns.next_steps(node.world), deliveries)
+    changes = chain(shutdowns.next_steps(node.world), deliveries, _last_disk_returns(node.world))
     changed = ((what, replace(node, world=world)) for what, world in changes)
     return chain(watchers(node), expiries(node), changed)
+
+
+def _last_disk_returns(world: World) -> Iterator[tuple[str, World]]:
+    """End the hang of the only survivor's disk, since no step can do without that disk."""
+    name, *others = survivors(world) or world.names
+    if not others and world[name].is_disk_hung:
+        returned = world.having(name, replace(world[name], is_disk_hung=False))
+        yield f"the disk of {name} returns", returned
 
 
 def serves(node: Node) -> bool:

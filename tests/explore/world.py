@@ -95,6 +95,8 @@ class Server:
     """Whether an operator has restored it during a hold, which starts a new postmaster."""
     is_shutting_down: bool = False
     """Whether its host has announced a shutdown, during which systemd refuses every start."""
+    is_disk_hung: bool = False
+    """Whether commits and the host program's actions hang, while queries and probes work."""
 
     @property
     def keeps_lease(self) -> bool:
@@ -125,7 +127,7 @@ class Server:
         return replace(
             self, process=process, fired=False, start_requested=False, starting=False, unmarking="",
             dead_man=dead_man, expired=bool(dead_man), gate=gate, gate_closes_at_boot=False,
-            is_shutting_down=False,
+            is_shutting_down=False, is_disk_hung=False,
         )  # fmt: skip
 
     def reachable(self) -> Server:
