@@ -1,6 +1,9 @@
 """Plays pairs of a situation and an ending, with an operator who does only what `status` says.
 
     python -m tests.lab.ways_out.campaign [--seeds 100] [--first 1] [--labs 3] [--only WORD...]
+                                          [--drawn [--patroni]]
+
+With `--drawn`, each seed instead draws a fault of any resource, and nobody helps (drawn_faults.py).
 
 Needs root. Each pair leaves result.json and transcript.txt in a directory of its own, and the logs
 of the daemon and the servers if it failed. A pair that has a result is not played again, so the
@@ -29,11 +32,14 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+from bench import patroni
+from bench.patroni_cluster import PatroniCluster
 from bench.saved_results import results_directory
 from tests.lab.harness.hosts.disk import NoLoopDevicesError, require_loop_devices
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.python_tree import CHECKOUT
 from tests.lab.ways_out.clusters import boot_cluster
+from tests.lab.ways_out.drawn_faults import DrawnFault
 from tests.lab.ways_out.pairs import Outcome, Pair, Result
 from tests.lab.ways_out.world import World
 
@@ -41,8 +47,9 @@ from tests.lab.ways_out.world import World
 @dataclass(frozen=True, slots=True)
 class Trial:
     seed: int
-    pair: Pair
+    pair: Pair | DrawnFault
     run_directory: Path
+    is_under_patroni: bool = False
 
     @property
     def directory(self) -> Path:
@@ -52,12 +59,17 @@ class Trial:
         file = self.directory / "result.json"
         return Result(**json.loads(file.read_text())) if file.exists() else None
 
+    def _boot(self, lab: Lab, images: Path):
+        if self.is_under_patroni:
+            return PatroniCluster.build(lab, synchronous=self.pair.layout.has_keeper)
+        return boot_cluster(lab, self.pair.layout, images)
+
     def play(self, images: Path) -> Result:
         result, began_at = None, time.time()
         with tempfile.TemporaryDirectory(prefix="failoverd-") as place:
             try:
                 with Lab.start(Path(place)) as lab:
-                    world = World(boot_cluster(lab, self.pair.layout, images))
+                    world = World(self._boot(lab, images))
                     world.note(f"The cluster was ready after {time.time() - began_at:.0f} s.")
                     try:
                         result = self.pair.play(world)
@@ -135,7 +147,11 @@ def parse_options() -> argparse.Namespace:
         "--only", nargs="+", default=[""], help="play the pairs whose name has one of these words"
     )
     parser.add_argument("--directory", type=Path, help="where to keep results and logs")
+    parser.add_argument("--drawn", action="store_true", help="play drawn faults instead of pairs")
+    parser.add_argument("--patroni", action="store_true", help="play them under Patroni")
     options = parser.parse_args()
+    if options.patroni and not (options.drawn and patroni.is_installed()):
+        parser.error("--patroni needs --drawn, and a package index to install Patroni from")
     if min(options.seeds, options.labs) < 1:
         parser.error("--seeds and --labs must be at least 1")
     try:
@@ -147,9 +163,11 @@ def parse_options() -> argparse.Namespace:
 
 def main() -> int:
     options = parse_options()
-    directory = (options.directory or results_directory("ways-out")).resolve()
+    name = "drawn-patroni" if options.patroni else "drawn-faults" if options.drawn else "ways-out"
+    directory = (options.directory or results_directory(name)).resolve()
     seeds = range(options.first, options.first + options.seeds)
-    trials = [Trial(seed, Pair.of_seed(seed), directory) for seed in seeds]
+    of_seed = DrawnFault.of_seed if options.drawn else Pair.of_seed
+    trials = [Trial(seed, of_seed(seed), directory, options.patroni) for seed in seeds]
     trials = [t for t in trials if any(word in t.directory.name for word in options.only)]
     if not trials:
         sys.exit("No pair of these seeds matches --only.")
