@@ -1,12 +1,14 @@
 """The fencing method `dead_man`: wait until the primary's host must have stopped the server.
 
 This needs no reply from that host. core/facts/dead_man.py has the argument and computes the times.
+A host that does reply is asked to end the lease early, which needs none of its disks.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+import contextlib
+from collections.abc import Awaitable, Mapping
 from dataclasses import replace
 
 from failoverd.core.facts.dead_man import (
@@ -23,6 +25,8 @@ from failoverd.core.failover.dead_man_fence import is_same_server_run
 from failoverd.core.leadership import frozen_slot
 from failoverd.core.state.effects import Fence, StopMode
 from failoverd.effects.attempt import LOOK_LIMIT_S, Attempt, CommandLog, failure_text
+from failoverd.effects.context import host_clock_reading
+from failoverd.effects.dead_man import centiseconds
 from failoverd.effects.fence_evidence import (
     AfterNoProof,
     Alive,
@@ -76,7 +80,7 @@ async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
     is_watched = max(expiry, context.boottime()) < watched_until(arming, context.renewals)
     if not is_watched:
         await _check_views(arming, attempt)
-    await _wait_for_expiry(expiry, effect, attempt)
+    await _wait_for_expiry(expiry, effect, attempt, _expire_early(arming, renewed, effect, attempt))
     if problem := await _undetached_witness(arming, attempt):
         raise NoProof(f"{problem}, so it may have kept the old primary running")
     if is_watched and context.boottime() >= watched_until(arming, context.renewals):
@@ -170,8 +174,29 @@ async def _undetached_witness(arming: Arming, attempt: Attempt) -> str:
     return ""
 
 
-async def _wait_for_expiry(expiry: Instant, effect: Fence, attempt: Attempt) -> None:
-    """Wait until that time, and then check for signs of life.
+async def _expire_early(arming: Arming, renewed: Instant, effect: Fence, attempt: Attempt) -> bool:
+    """Ask the watcher to end the lease now, and return whether it has (rule 21h).
+
+    The witnesses must be frozen already, so that the host's clock is read after every grant.
+    """
+    context = attempt.context
+    is_reachable = effect.is_forced or any(n == attempt.name for n, _ in attempt.runs.answered)
+    if not (is_reachable and arming.lease and renewed <= context.boottime()):
+        return False
+    status = await attempt.call("dead_man_status", {}, LOOK_LIMIT_S)
+    clock = host_clock_reading(status, context.monotonic(), context.monotonic())
+    if not status.done or clock is None:
+        return False
+    if not effect.is_forced and await attempt.answers_as_primary():
+        raise Alive(f"{attempt.name} is responding again")
+    lease = {"arming": min(arming.names), "sent": centiseconds(clock.uptime_s)}
+    return (await attempt.act("dead_man_expire", clock, LOOK_LIMIT_S, **lease)).done
+
+
+async def _wait_for_expiry(
+    expiry: Instant, effect: Fence, attempt: Attempt, expires_early: Awaitable[bool]
+) -> None:
+    """Wait until that time or an early expiry, and then check for signs of life.
 
     Raises NoProof if a silent host responds in the meantime, because `stop` is then better.
     """
@@ -199,7 +224,11 @@ async def _wait_for_expiry(expiry: Instant, effect: Fence, attempt: Attempt) -> 
     try:
         async with asyncio.TaskGroup() as group:
             probes = [group.create_task(probe_server()), group.create_task(probe_host())]
-            await asyncio.sleep(max(0.0, expiry - BEFORE_IT_OPENS_S - context.boottime()))
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(max(0, expiry - BEFORE_IT_OPENS_S - context.boottime())):
+                    if not await expires_early:
+                        await asyncio.Future[None]()
+                    expiry = context.boottime()
             for probe in probes:
                 probe.cancel()
     except ExceptionGroup as ended:

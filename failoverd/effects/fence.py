@@ -15,7 +15,8 @@ from typing import assert_never
 
 from failoverd.config import models
 from failoverd.config.models import Agent, AnyRung, OwnCommand, Stop
-from failoverd.core.facts.cluster import ControlState, Guard, HostFacts
+from failoverd.core.facts.cluster import ControlState, Guard, HostFacts, NodeReport, Outcome
+from failoverd.core.facts.commits import SLOW_COMMIT_S
 from failoverd.core.facts.dead_man import FIRES_WITHIN_S, FROZEN_WITHIN_S, watched_until
 from failoverd.core.facts.evidence import (
     CommandRun,
@@ -171,6 +172,9 @@ async def _try_rung_in_time(rung: AnyRung, effect: Fence, attempt: Attempt) -> F
 FORCED_STOP_S = 5.0
 """How long `stop` may take on a stalled host before the next method. A lease lasts that long."""
 
+SLOW_DISK_STOP_S = 2.0
+"""That limit if the disk is known to hang or crawl, and the next method leaves the host running."""
+
 
 async def _stop_unless_hung(effect: Fence, attempt: Attempt) -> FenceProof:
     """Try `stop`, which writes to a disk that may hang."""
@@ -178,12 +182,20 @@ async def _stop_unless_hung(effect: Fence, attempt: Attempt) -> FenceProof:
     has_switch = arming is not None and arming.can_prove
     has_power = any(isinstance(rung, (Agent, OwnCommand)) for rung in attempt.node.rungs)
     has_other_method = has_switch or (has_power and not effect.keep_power_on)
-    limit_s = FORCED_STOP_S + context.distance_allowance_s(attempt.name)
+    is_futile = has_switch and not has_power and _is_disk_slow(context.view.report(attempt.name))
+    limit_s = SLOW_DISK_STOP_S if is_futile else FORCED_STOP_S
+    limit_s += context.distance_allowance_s(attempt.name)
     try:
         async with asyncio.timeout(limit_s if has_other_method else None):
             return await stop(effect, attempt)
     except TimeoutError:
         raise NoProof("the node's host did not stop it in time") from None
+
+
+def _is_disk_slow(report: NodeReport) -> bool:
+    write, facts = report.write, report.host.facts
+    is_slow = write.outcome is Outcome.TIMED_OUT or write.ended_at - write.began_at > SLOW_COMMIT_S
+    return is_slow and facts is not None and "D" in dict(facts.processes).values()
 
 
 async def _try_rung(rung: AnyRung, effect: Fence, attempt: Attempt) -> FenceProof:

@@ -7,7 +7,15 @@ import subprocess
 
 from failoverd.host_program.program import shell_text, source
 
-PARTS = ("observe", "lease", "vouch", "watcher", "watcher_overload", "watcher_starts")
+PARTS = (
+    "observe",
+    "lease",
+    "vouch",
+    "watcher",
+    "watcher_expiry",
+    "watcher_overload",
+    "watcher_starts",
+)
 
 
 def constant(name: str) -> float:

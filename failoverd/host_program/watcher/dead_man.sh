@@ -163,6 +163,23 @@ verb_dead_man_renew() {
 	finish 0 renewed ""
 }
 
+# End the lease FD_arming now, without using a disk. FD_sent is a time after the daemon's last renewal
+# and after the witnesses were frozen. Exit status 0 guarantees what an expiry does.
+verb_dead_man_expire() {
+	check_expiry
+	is_number "$FD_sent" || cannot "the argument sent must be a number of centiseconds"
+	find_watcher
+	watcher_runs || not_done not_watching "$WHY_NOT"
+	{ [ "$WATCHER_ID" = "$FD_arming" ] && is_armed_phase "$WATCHER_PHASE"; } || not_done not_armed "the host no longer has that lease"
+	refuse_older_epoch "$WATCHER_EPOCH"
+	send_event surrenders "$FD_epoch" "$FD_arming" "$FD_sent"
+	wait_for 150 0.02 has_surrendered || not_done not_expired "the watcher did not confirm the expiry"
+	say_lease
+	finish 0 expired ""
+}
+
+has_surrendered() { read_watcher && [ "$WATCHER_ID $WATCHER_PHASE $WATCHER_RENEWED" = "$FD_arming expired $FD_sent" ]; }
+
 # On a witness of the lease FD_arming: ask the primary's watcher not to release it (take_hold in
 # watcher.sh). This grants no time, so it needs no epoch and no deadline.
 verb_dead_man_hold() {

@@ -3,8 +3,10 @@
 #
 # The main loop only handles events and compares the clock with the deadline. Whatever may block on
 # the network, the server or the disk runs in the background and reports with an event, so that
-# nothing delays an expiry. The clock is /proc/uptime, in centiseconds, which keeps counting while
-# the host is suspended. Every grant counts from a time before its answer was given.
+# nothing delays an expiry. That includes loading a program while the server runs.
+#
+# The clock is /proc/uptime, in centiseconds, which keeps counting while the host is suspended.
+# Every grant counts from a time before its answer was given.
 #
 # PHASE is none, armed, expired or released. While it is expired, a primary is killed, or for a short
 # time suspended (watcher_overload.sh).
@@ -75,12 +77,14 @@ run_main_loop() {
 	LOGGED_IN=0 VERIFIED=0 UNITS_SUM=0 ENDED_JOBS='' TICKER='' TICKER_STARTED=0 BEAT_DUE=0
 	DELAYED_TICK=0 LATE_TICK=0 STARVED_SINCE=0 STALLED=0 LAST_REFUSED=0 SUSPENDED_PIDS='' BACKEND='' RENEWER='' RETAINED=0
 	SERVER='' SEARCHED=0 GONE=0 EXITED=no CRASH_STARTS=0 CRASH_STARTED=0
-	ASK_RUNNER=run_peer_command HAS_ANSWERED=no QUESTIONS='' FIFO_NUMBER=0
+	ASK_RUNNER=run_peer_command HAS_ANSWERED=no QUESTIONS='' FIFO_NUMBER=0 SESSION_NUMBER=1 TITLED=/proc/0
 	read_started "$$" && BEGAN=$STARTED && become_only_watcher && open_run || exit 1
 	# Where the kernel schedules each session as a group, the unit's Nice counts only within it.
 	[ "$IN_UNIT" = no ] || { echo -20 >/proc/self/autogroup; } 2>/dev/null
 	resume
 	replace_questions
+	QUERIES=queries.$$.1
+	mkfifo "$RUN/$QUERIES" "$RUN/queries.$$.2" 2>/dev/null
 	trap last_resort EXIT
 	while :; do
 		keep_lease
@@ -104,6 +108,7 @@ leave() {
 	trap - EXIT
 	close_session
 	close_witness_session
+	rm -f "$RUN/$QUERIES" "$RUN/queries.$$.$((SESSION_NUMBER + 1))"
 	exit 0
 }
 
@@ -182,6 +187,7 @@ handle_event() {
 	beat) [ -z "$TICKER" ] || { note_lateness "$BEAT_DUE" && BEAT_DUE=$((NOW + 100)); } ;;
 	load) load "$first" ;;
 	renews) RENEWER=${third:-$RENEWER} && renew "$first" "$second" ;;
+	surrenders) surrender "$first" "$second" "$third" ;;
 	retains) retain "$first" "$second" "$third" ;;
 	unanimous) [ "$first $PHASE" != "$ID expired" ] || ! is_suspended || extend "$((second + WITNESS_GRANT))" ;;
 	releases) [ "$second" != "$ID" ] || [ "$first" -lt "$EPOCH" ] || ! is_armed_phase "$PHASE" || release "on request" ;;
@@ -285,7 +291,7 @@ ask_witnesses() {
 	ASKED=$NOW
 	if ! is_serving; then
 		VOUCHED=$NOW
-		[ -n "$PROCESSES" ] || is_starting || [ "$MODE" = bare ] || return 0
+		is_starting || [ "$MODE" = bare ] || server_runs || return 0
 	fi
 	already_asked=
 	if ! is_missed; then
@@ -302,8 +308,7 @@ ask_witnesses() {
 # Succeed if the server can commit. One that is starting, shutting down or suspended cannot.
 is_serving() {
 	read_backend && is_not_stopped "$BACKEND" "$STATE" && return 0
-	scan
-	has_walwriter && ! some_are_stopped && return 0
+	find_titled walwriter && is_not_stopped "$TITLED" "$STATE" && return 0
 	COVERED=$NOW
 	return 1
 }
@@ -403,7 +408,7 @@ should_release() {
 	if [ "$STOPPING" = yes ]; then
 		# When the host shuts down, an answer may arrive after the server has exited.
 		WHY_RELEASE="the watcher is being stopped"
-		! scan || [ -n "$PROCESSES" ]
+		find_titled '' || ! scan || [ -n "$PROCESSES" ]
 	elif is_suspended; then
 		WHY_RELEASE="this host is too slow to enforce it"
 	elif [ "$((NOW - RENEWED))" -ge "$HOLD" ] && [ "$((NOW - HELD))" -ge "$((HOLD / 2))" ]; then
@@ -456,7 +461,7 @@ drop_leftover() {
 must_stay() {
 	! is_suspended || return 0
 	if [ "$STOPPING" = yes ]; then
-		[ "$PHASE" = armed ] && scan && [ -n "$PROCESSES" ]
+		[ "$PHASE" = armed ] && server_runs
 		return
 	fi
 	[ "$IN_UNIT" = no ] && [ "$PHASE" != armed ] || return 0

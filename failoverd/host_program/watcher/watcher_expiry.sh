@@ -10,7 +10,7 @@ titles_match() {
 
 has_walwriter() { titles_match -q '^postgres: (.*: )?walwriter'; }
 
-# Only a primary has a WAL writer, so it is killed without reading the disk, which may be hung.
+# The first kill loads no program and reads no file, because any disk may be hung.
 keep_down() {
 	! kill_known_primary || note_kill
 	close_session
@@ -18,7 +18,7 @@ keep_down() {
 	SCAN_FAILED=no
 	scan
 	[ "$SCAN_FAILED" = no ] || scan_without_forking
-	if [ -n "$PROCESSES" ] && { { [ "$KILLED" = 0 ] && [ "$((NOW - DEADLINE))" -le 200 ] && has_walwriter; } || may_accept_writes; }; then
+	if [ -n "$PROCESSES" ] && { { has_just_expired && has_walwriter; } || may_accept_writes; }; then
 		each_process kill_one KILL
 		note_kill
 	fi
@@ -28,12 +28,60 @@ keep_down() {
 	in_background guard_without_gate
 }
 
-# Kill the server of the watcher's own session, because on an overloaded host a scan takes seconds.
-# Fail if there is none, or if the kernel does not list children.
+# Later, the server in this directory may belong to another cluster.
+has_just_expired() { [ "$KILLED" = 0 ] && [ "$((NOW - DEADLINE))" -le 200 ]; }
+
+# Prefer the server of the watcher's own session, because on an overloaded host a search takes seconds.
 kill_known_primary() {
-	read_backend && read_children "$PARENT" && signal_postmaster KILL "$PARENT" || return 1
+	read_backend || { has_just_expired && find_primary_process; } || return 1
+	if ! { read_children "$PARENT" && signal_postmaster KILL "$PARENT"; }; then
+		scan_without_forking # The kernel does not list children, or the postmaster has died.
+		each_process kill_one KILL
+		return 0
+	fi
 	# shellcheck disable=SC2086 # one word per process
 	kill -KILL $CHILDREN 2>/dev/null || :
+}
+
+# Only a primary has a WAL writer, or a startup process without a signal file.
+find_primary_process() {
+	find_titled walwriter || { [ ! -e "$DATA/standby.signal" ] && [ ! -e "$DATA/recovery.signal" ] && find_titled startup; }
+}
+
+# find_titled NAME: find such a process of the server with builtins, and set STATE and PARENT. Any
+# process of the server matches an empty name.
+find_titled() {
+	! has_title "$TITLED" "$1" || return 0
+	set +f
+	for TITLED in /proc/[0-9]*; do
+		! has_title "$TITLED" "$1" || { set -f && return 0; }
+	done
+	set -f
+	return 1
+}
+
+has_title() {
+	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
+	[ "$1/cwd" -ef "$DATA" ] || return 1
+	title=''
+	{ read -r title <"$1/cmdline"; } 2>/dev/null
+	case $title in "postgres: $2"* | "postgres: "*": $2"*) read_stat "$1" ;; *) return 1 ;; esac
+}
+
+# The full scan also finds a server that has no children yet, or whose directory cannot be read.
+server_runs() { find_titled '' || { scan && [ -n "$PROCESSES" ]; }; }
+
+# surrender EPOCH ID TIME: end the lease now, and void every renewal up to that time. The daemon has
+# frozen the witnesses and stopped renewing, so the lease would expire anyway (rule 21h).
+surrender() {
+	is_armed_phase "$PHASE" && [ "$2" = "$ID" ] && [ "$1" -ge "$EPOCH" ] || return 0
+	[ "$3" -ge "$RENEWED" ] && [ "$3" -le "$NOW" ] || return 0
+	! is_recent "$PASSED" || return 0 # A start may be under way, with a permit that is still valid.
+	RENEWED=$3 PHASE=expired
+	[ "$DEADLINE" -le "$NOW" ] || DEADLINE=$NOW
+	keep_down
+	! is_suspended || continue_server
+	[ "$WANTS_START" = no ] || want_start # The peers may have vouched for a start before their freeze.
 }
 
 read_children() {
@@ -101,7 +149,7 @@ last_resort() {
 	! is_suspended || [ "$PHASE" = expired ] || continue_server
 	while [ "$PHASE" = armed ] && [ "$NOW" -lt "$DEADLINE" ]; do
 		[ "$RENEWED" -le "$failed_at" ] || return 0
-		has_ended "$PSQL" queries || [ "$((NOW - SENT))" -lt 45 ] || send_heartbeat
+		has_ended "$PSQL" "$QUERIES" || [ "$((NOW - SENT))" -lt 45 ] || send_heartbeat
 		emit drained
 		while read -r event first second _ <&6 && [ "$event" != drained ]; do
 			read_now

@@ -36,7 +36,7 @@ prepare leave as select 'leaves' where case
 
 # Query the server once a second, or twice while a renewal is missing.
 keep_session() {
-	if has_ended "$PSQL" queries; then
+	if has_ended "$PSQL" "$QUERIES"; then
 		[ "$OPENED" = 0 ] || [ "$((NOW - OPENED))" -ge 100 ] || return 0
 		open_session
 	elif [ "$SENT" != "$SAMPLED" ]; then
@@ -52,7 +52,7 @@ keep_session() {
 # Succeed if the session's backend exists, which shows that a primary runs. Set STATE and PARENT.
 read_backend() {
 	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
-	! has_ended "$PSQL" queries && [ "$SAMPLED" -ge "$OPENED" ] && [ "/proc/$BACKEND/cwd" -ef "$DATA" ] &&
+	! has_ended "$PSQL" "$QUERIES" && [ "$SAMPLED" -ge "$OPENED" ] && [ "/proc/$BACKEND/cwd" -ef "$DATA" ] &&
 		read_stat "/proc/$BACKEND"
 }
 
@@ -77,9 +77,9 @@ send_heartbeat() {
 open_session() {
 	close_session
 	OPENED=$NOW
-	[ -p "$RUN/queries" ] || mkfifo "$RUN/queries" || return 0
-	exec 8<>"$RUN/queries"
-	CONNECT_SECONDS=0 run_psql exec 0 -v role="$FD_role" <"$RUN/queries" >&6 2>/dev/null 4>&- 7<&- 8>&- &
+	[ -p "$RUN/$QUERIES" ] || { in_background mkfifo "$RUN/$QUERIES" && return 0; }
+	exec 8<>"$RUN/$QUERIES"
+	CONNECT_SECONDS=0 run_psql exec 0 -v role="$FD_role" <"$RUN/$QUERIES" >&6 2>/dev/null 4>&- 7<&- 8>&- &
 	PSQL=$!
 	{
 		printf 'set %s;\n' 'log_statement = none' 'log_min_duration_statement = -1' 'log_duration = off'
@@ -109,13 +109,21 @@ has_ended() {
 close_session() {
 	[ -n "$PSQL" ] || return 0
 	exec 8>&-
-	if has_ended "$PSQL" queries; then
+	if has_ended "$PSQL" "$QUERIES"; then
 		forget_job "$PSQL"
 	else
 		end_job "$PSQL"
-		rm -f "$RUN/queries" # It may still read before it dies.
+		replace_queries # It may still read before it dies.
 	fi
 	PSQL=''
+}
+
+# Like replace_questions, but one FIFO ahead, because a new lease needs its session at once.
+replace_queries() {
+	in_background rm -f "$RUN/$QUERIES"
+	SESSION_NUMBER=$((SESSION_NUMBER + 1))
+	QUERIES=queries.$$.$SESSION_NUMBER
+	in_background mkfifo "$RUN/queries.$$.$((SESSION_NUMBER + 1))"
 }
 
 # ---- the session with a witness

@@ -22,7 +22,7 @@ notice_exit() {
 	fi
 	[ "$((NOW - SEARCHED))" -ge 45 ] || return 0
 	SEARCHED=$NOW
-	scan
+	scan_without_forking
 	each_process note_postmaster
 	[ -z "$SERVER" ] && [ "$KILLED" = 0 ] || GONE=0 EXITED=no
 	[ "$GONE" != 0 ] && has_waited_for_daemon || return 0

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import time
 
 import pytest
@@ -25,6 +27,7 @@ chmod 755 /usr/local/hangs
 for name in sleep rm mkfifo grep cat timeout stat env nice od tr sed ls logger; do
     mount --bind /usr/local/hangs /usr/bin/$name
 done
+for psql in /usr/lib/postgresql/*/bin/psql; do mount --bind /usr/local/hangs $psql; done
 """
 
 
@@ -66,12 +69,20 @@ def test_writes_return_on_the_standby(lab, kind, name, way, has_keeper):
         cluster.assert_nothing_lost()
 
 
-def test_server_is_stopped_although_no_program_can_be_loaded(lab):
+@pytest.mark.parametrize("has_session", [True, False], ids=["session", "no_session"])
+def test_server_is_stopped_although_no_program_can_be_loaded(lab, has_session):
     cluster = InstalledCluster.build(lab)
     primary = cluster.primary
     primary.run(["sh", "-ec", PROGRAMS_HANG])
     with KINDS["disk"].inject(cluster, primary, "both", HANGS):
-        assert seconds_until_standby_writes(cluster, time.time()) <= BACK_WITHIN_S
+        began = time.time()
+        if not has_session:
+            cluster.wait_until(lambda: cluster.status()["state"] == "fencing", 30, "it is fenced")
+            for process in primary.processes():
+                if "psql" in process.command:
+                    os.kill(process.outer_pid, signal.SIGKILL)
+        assert seconds_until_standby_writes(cluster, began) <= BACK_WITHIN_S
+        assert not primary.postmaster
     time.sleep(3)
     cluster.assert_never_two_primaries()
 

@@ -126,6 +126,18 @@ def _disarm(world: World, host: Host, act: Act) -> Answer:
     return Answer(DONE)
 
 
+def _expire(world: World, host: Host, act: Act) -> Answer:
+    """End the lease now, unless it was renewed after the time that the request names."""
+    late, watcher = _too_late(world, host, act), host.watcher
+    if late is not None or watcher is None:
+        return late or Answer(NOT_DONE, "unknown verb")
+    if not (watcher.is_running and watcher.is_armed and watcher.name == act.arming):
+        return Answer(NOT_DONE, "its watcher has exited, or no longer has that lease")
+    if act.epoch < watcher.epoch:
+        return Answer(STALE_EPOCH, f"epoch {act.epoch} is older than {watcher.epoch}")
+    return Answer(DONE if watcher.surrender(host.booted_at + act.sent) else NOT_DONE)
+
+
 def _hold(world: World, host: Host, act: Act) -> Answer:
     """On a witness, leave a request to keep the lease."""
     server = host.server
@@ -150,6 +162,7 @@ def switch_status(host: Host) -> str:
 DEAD_MAN: dict[str, Callable[[World, Host, Act], Answer]] = {
     "dead_man_renew": _renew,
     "dead_man_disarm": _disarm,
+    "dead_man_expire": _expire,
     "dead_man_hold": _hold,
     "dead_man_status": lambda world, host, act: Answer(DONE),
 }

@@ -27,6 +27,9 @@ class CallResult:
     answer: Answer | None = None
 
 
+_NEED_NO_DISK = ("dead_man_renew", "dead_man_expire")
+
+
 def call(world: World, name: NodeName, act: Act, timeout_s: float, sent: HostCall) -> Steps:
     """Call the host program. The verb may take effect even if its answer is lost."""
     host, place, began = world.hosts[name], act.by, world.now
@@ -70,7 +73,7 @@ def _run(world: World, host: Host, act: Act, timeout_s: float, sent: HostCall) -
     world.happened("call", (host, sent))
     boot, answer = host.boot, None
     killed_at = world.now + timeout_s + 1.0
-    while host.is_disk_hung and act.expires and act.verb != "dead_man_renew":
+    while host.is_disk_hung and act.expires and act.verb not in _NEED_NO_DISK:
         yield 0.25  # An action stores its epoch first.
         if world.now >= killed_at:
             host.calls.remove(sent)

@@ -222,6 +222,17 @@ class Watcher:
         if is_heard and self.lease is not None and (name, self.phase) == (self.name, "armed"):
             self._extend(at + self.lease.grant_s)
 
+    def surrender(self, at: float) -> bool:
+        now = self.world.now
+        if not self.renewed <= at <= now or self.host.is_starting or self._is_suspended:
+            return False
+        self.renewed, self.deadline = at, min(self.deadline, now)
+        self.phase, self.shown = "expired", None
+        self.keep_down()
+        if self.wanted_since is not None:
+            self.want_start()
+        return True
+
     def _extend(self, until: float) -> None:
         if until > self.deadline:
             self.deadline, self._is_spared = until, False

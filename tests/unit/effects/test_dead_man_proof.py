@@ -22,7 +22,7 @@ from failoverd.core.state.effects import Fence, StopMode
 from failoverd.effects.attempt import ROLE, Attempt
 from failoverd.effects.context import EffectContext
 from failoverd.effects.dead_man_proof import IS_DETACHED, dead_man_expired
-from failoverd.effects.fence_evidence import AfterNoProof, Alive, NoProof
+from failoverd.effects.fence_evidence import SAMPLE_INTERVAL_S, AfterNoProof, Alive, NoProof
 from failoverd.transport.host import HostAnswer
 from failoverd.transport.postgres import SqlAnswer
 from tests.support.builders import PG1, PG2, PG3, look, watching
@@ -51,6 +51,8 @@ class World:
     witness_answers: bool = True
     primary_answers_from: float = math.inf
     host_answers_from: float = math.inf
+    expires_early: bool | None = None
+    """Whether the watcher confirms an early expiry. None if its host does not answer that."""
     view: dict[str, str] = field(default_factory=lambda: {"replayed": "true", "marked": "1"})
 
     @property
@@ -77,6 +79,11 @@ class ScriptedAttempt(Attempt):
         if verb == "dead_man_marker":
             assert (self.name, extra["arming"]) == (PG2, "m1")
             return HostAnswer(Outcome.OK, 0, {k: (v,) for k, v in self.world.view.items()}, run)
+        if verb.startswith("dead_man_") and self.world.expires_early is not None:
+            assert self.world.elapsed_s >= self.world.frozen_from
+            is_done = verb == "dead_man_status" or self.world.expires_early
+            fields = {"boot_id": ("boot",), "uptime": ("100.00",)}
+            return HostAnswer(Outcome.OK, 0 if is_done else 1, fields, run)
         if self.world.elapsed_s >= self.world.host_answers_from:
             return HostAnswer(Outcome.OK, 0, {}, run)
         return HostAnswer(Outcome.TIMED_OUT, None, {}, run)
@@ -113,6 +120,14 @@ def failure(*arguments, **options):
 def test_proof_waits_for_the_last_renewal_and_for_the_last_grant_of_a_witness():
     assert prove(LEASE) == 8
     assert prove(LEASE, frozen_from=4) == 4 + AFTER_FREEZE_S
+
+
+def test_host_that_answers_ends_the_lease_early_once_the_witness_is_frozen():
+    stop_failed = {"asked": [(PG1, "stop")], "host_answers_from": 0}
+    assert prove(LEASE, expires_early=True, frozen_from=1, **stop_failed) == 1 + SAMPLE_INTERVAL_S
+    assert prove(LEASE, expires_early=False, **stop_failed) == 8
+    with pytest.raises(Alive):
+        prove(LEASE, expires_early=True, primary_answers_from=0, **stop_failed)
 
 
 def test_older_switch_needs_no_marker_slot():

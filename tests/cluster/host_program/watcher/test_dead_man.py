@@ -146,6 +146,28 @@ async def test_renewal_over_ssh_counts_from_its_timestamp(gated, standby):
 
 
 @pytest.mark.long
+async def test_lease_that_is_ended_early_ignores_earlier_grants(gated, standby):
+    name = (await gated.arm(standby, ttl="3000")).field("arming")
+    before = uptime_cs()
+    gated.wait_for_beat(before)
+    renewed = gated.send_renewal()
+    wait_until(lambda: gated.watcher().renewed == renewed, "the lease is renewed")
+    for outdated in ({"sent": str(before)}, {"arming": "other"}, {"epoch": "6"}):
+        arguments = {"arming": name, "sent": str(uptime_cs()), **outdated}
+        assert not (await gated.host.act("dead_man_expire", **arguments)).done
+        assert gated.watcher().phase == "armed"
+
+    assert (await host_client(standby).act("freeze")).done
+    sent = uptime_cs()
+    assert (await gated.host.act("dead_man_expire", arming=name, sent=str(sent))).done
+    gated.wait_until_down()
+    gated.send_event(f"renews {EPOCH} {sent}")
+    gated.send_event(f"vouched {name} {sent} pg2 0")
+    gated.wait_for_beat(uptime_cs() + 50)
+    assert (gated.watcher().phase, markers(standby)) == ("expired", [name])
+
+
+@pytest.mark.long
 async def test_witness_keeps_the_primary_running_until_it_is_frozen(pair):
     gated, standby = pair
     gated.restart_through_gate()

@@ -8,7 +8,7 @@ from tests.support.watcher_script import run_in_watcher
 def is_restarted(settings: str, waited_cs: int = 1000) -> bool:
     """Return whether a server that exits after 10 s of uptime is restarted that much later."""
     script = f"""
-        scan() {{ PROCESSES=; }}
+        scan_without_forking() {{ PROCESSES=; }}
         SERVER=0 PID_FILE_PID=0 CONTROL_STATE='in production' GATE_STATE=closed RESTARTS=yes
         PHASE=armed RENEWED=0 SUSPENDED=0 GONE=0 KILLED=0 CRASH_STARTS=0
         {settings}
