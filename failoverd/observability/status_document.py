@@ -198,7 +198,7 @@ def status_document(  # noqa: PLR0913 - the last four are optional
         "plan_ended": machine.plan_ended,
         "rolling_restart": rolling_restart_status(machine, policy),
         "switchover_obstacles": list(obstacles(machine, None, policy)),
-        "outlook": _outlook(machine, preview, policy, has_steps=bool(verdict.way_out.steps)),
+        "outlook": _outlook(machine, preview, now, policy, has_steps=bool(verdict.way_out.steps)),
         "coverage": _coverage(machine, now, policy, preview),
         "dead_man": _dead_man(machine, now, policy),
         "synchronous": synchronous_status(machine, policy, ongoing),
@@ -241,7 +241,7 @@ def _pending(machine: Machine, now: Now, policy: Policy) -> dict[str, list[str]]
 
 
 def _outlook(
-    machine: Machine, preview: FailoverPreview, policy: Policy, *, has_steps: bool
+    machine: Machine, preview: FailoverPreview, now: Now, policy: Policy, *, has_steps: bool
 ) -> Outlook:
     return {
         "would": preview.would,
@@ -249,7 +249,7 @@ def _outlook(
         "obstacles": preview.obstacles,
         "rules": list(map(str, preview.rules)),
         "candidate": preview.candidate,
-        "expected": expectation(machine, preview, policy, has_steps=has_steps),
+        "expected": expectation(machine, preview, now, policy, has_steps=has_steps),
     }
 
 

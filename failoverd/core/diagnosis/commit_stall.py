@@ -16,7 +16,6 @@ from failoverd.core.diagnosis.diagnosis import (
     hung,
     misconfigured,
     nothing_runs,
-    recovering,
     unreachable,
     waits_without_receiver,
 )
@@ -142,7 +141,6 @@ def _is_excused(view: PrimaryView) -> bool:
         or misconfigured(view)
         or is_login_error_replicated(view)
         or primary.is_shutting_down
-        or recovering(view)
         or nothing_runs(view) is not None
         or (is_silent and (hung(view) or unreachable(view)))
     )

@@ -93,6 +93,10 @@ def _while_failing(
     if diagnosis is Diagnosis.UNWRITABLE:
         # Queries still work, and the test write runs less often than the other probes.
         last_worked = Instant(primary.began_at - policy.write_check_interval_s - policy.interval_s)
+        activity = None if primary.server is None else primary.server.activity
+        if activity is not None and activity.committed_at is not None:
+            poll_s = policy.interval_s + policy.timeout_s
+            last_worked = max(last_worked, Instant(activity.committed_at - poll_s))
         failed_by = primary.began_at
     else:
         # An answer such as "starting up" has just ended the doubt in which the outage began.

@@ -8,6 +8,9 @@ WITNESS_GRANT_S. A witness answers in a new or an open session, and a freeze end
 proof is that every possible grant ended EXPIRY_MARGIN_S ago. While no daemon runs, the keeper can
 grant as much as a renewal, from a time before the next daemon's start (keeper/lease.py).
 
+Once the witnesses are frozen, a watcher that can be reached is asked to end the lease early. Its
+confirmation replaces the wait, because it then ignores every grant that was given before.
+
 The watcher may release the lease, but drops its marker from a witness first. So every witness must
 show the marker after it was frozen. The watcher does that in these cases:
 

@@ -27,7 +27,7 @@ from failoverd.core.failover.incident_elections import (
 )
 from failoverd.core.failover.kept_wal import observed_keeper
 from failoverd.core.failover.preconditions import block
-from failoverd.core.failover.stalled_primary import with_stall_terms
+from failoverd.core.failover.stalled_primary import is_still_stalled, with_stall_terms
 from failoverd.core.policy import Policy
 from failoverd.core.state.effects import StopMode
 from failoverd.core.state.events import Trigger
@@ -305,10 +305,19 @@ def may_fence_again(incident: Incident, machine: Machine, policy: Policy) -> boo
     guarded = machine.primary_report.held_by_our_guard
     if diagnosis in SEEN_DEAD or (diagnosis is Diagnosis.UNCLEAR and guarded):
         return True
-    if diagnosis not in {incident.diagnosis, Diagnosis.STALLED, *GONE}:
+    has_failed = diagnosis in {incident.diagnosis, Diagnosis.STALLED, *GONE}
+    if not (has_failed or _is_stray_success(diagnosis, incident, machine, policy)):
         return False
     election = trial_election(incident, machine, policy)
     return guarded or election.candidate is not None
+
+
+def _is_stray_success(
+    diagnosis: Diagnosis, incident: Incident, machine: Machine, policy: Policy
+) -> bool:
+    """Return whether a stalled primary is alive for a moment, as behind a flapping link."""
+    is_alive = diagnosis in (Diagnosis.HEALTHY, Diagnosis.PARTITIONED)
+    return is_alive and is_still_stalled(incident, machine, policy)
 
 
 def resolved_by_hand(incident: Incident, machine: Machine) -> bool:
@@ -322,7 +331,7 @@ def resolved_by_hand(incident: Incident, machine: Machine) -> bool:
 
 
 def ended_by_others(
-    incident: Incident, primary: NodeName, machine: Machine, diagnosis: Diagnosis
+    incident: Incident, primary: NodeName, machine: Machine, diagnosis: Diagnosis, policy: Policy
 ) -> Starting | Reverting | None:
     """Return the state that ends a failover that is no longer needed, or None if it must go on.
 
@@ -331,6 +340,7 @@ def ended_by_others(
     if diagnosis is Diagnosis.DEMOTED and machine.only_writer in machine.promotion_requested:
         return Starting()  # The old primary follows the node whose promotion we requested.
     is_overruled = diagnosis is incident.diagnosis is Diagnosis.PARTITIONED
+    is_overruled = is_overruled or _is_stray_success(diagnosis, incident, machine, policy)
     unnecessary = diagnosis in CANCELS_FAILOVER and not (
         machine.promotion_requested or is_overruled
     )
@@ -371,7 +381,7 @@ def resume_incident(
     if machine.promoted_by_others:
         return Starting()
     diagnosis = diagnose(machine.view, machine.memory, policy)
-    ended = ended_by_others(incident, primary, machine, diagnosis)
+    ended = ended_by_others(incident, primary, machine, diagnosis, policy)
     if ended is not None:
         return ended
     why = "failoverd was restarted during a failover"
@@ -440,7 +450,7 @@ def while_fence_is_pending(
     diagnosis = diagnose(machine.view, machine.memory, policy)
     if promoted_despite_failed_fence(fencing, machine, state.since):
         return Starting()
-    ended = ended_by_others(fencing.incident, fencing.primary, machine, diagnosis)
+    ended = ended_by_others(fencing.incident, fencing.primary, machine, diagnosis, policy)
     if ended is not None:
         return ended
     due = due or _has_needed_standby_returned(machine, state.since)
@@ -459,6 +469,8 @@ def while_fence_is_pending(
         return Reverting(fencing.primary, False, None, f"the host of {fencing.primary} is back")
     # Skip the backoff once the host responds again, because it can now be fenced directly.
     due = due or (state.diagnosis is Diagnosis.UNREACHABLE and diagnosis in SEEN_DEAD)
+    if _is_stray_success(diagnosis, fencing.incident, machine, policy):
+        due = due or machine.primary_report.host_answers
     # A witness that has come back must be detached too, or the dead-man switch proves nothing.
     standbys = tuple(sorted({*fencing.standbys, *machine.standbys(policy)}))
     incident = _with_last_resort(fencing.incident, state, machine, policy)

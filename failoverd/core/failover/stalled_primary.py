@@ -44,6 +44,13 @@ def with_stall_terms(incident: Incident, machine: Machine, policy: Policy) -> In
     return replace(incident, is_forced=True) if is_forced else incident
 
 
+def is_still_stalled(incident: Incident, machine: Machine, policy: Policy) -> bool:
+    """Return whether the stall behind an automatic failover goes on, despite a stray success."""
+    stall, limit_s = machine.memory.commit_stall, policy.max_commit_stall_s
+    is_for_stall = incident.is_automatic and incident.is_forced
+    return is_for_stall and stall is not None and limit_s is not None and stall.lasted_s >= limit_s
+
+
 def time_to_failover_s(machine: Machine, policy: Policy) -> float | None:
     """Return how much longer a stall must last to call for a failover, if it is going to."""
     stall, limit_s = machine.memory.commit_stall, policy.max_commit_stall_s

@@ -15,9 +15,9 @@ from failoverd.core.diagnosis.starting_standby import is_replay_stuck, start_obs
 from failoverd.core.diagnosis.stranded import has_unknown_upstream, is_stalled
 from failoverd.core.facts.cluster import ServerFacts
 from failoverd.core.facts.reserved_names import FROZEN_SLOT
-from failoverd.core.facts.values import NodeName
+from failoverd.core.facts.values import NodeName, Now
 from failoverd.core.failover.preview import FailoverPreview
-from failoverd.core.failover.stalled_primary import time_to_failover_s
+from failoverd.core.failover.stalled_primary import time_to_failover_s, was_repeated
 from failoverd.core.policy import Choice, Policy, RejoinChoice
 from failoverd.core.reconcile.crash_restarts import is_restarting_primary
 from failoverd.core.reconcile.rejoins import LEFT_OUT, is_held_back, rejoins_by_itself
@@ -32,7 +32,7 @@ _UNDECIDED = (Diagnosis.BLIND, Diagnosis.MISCONFIGURED, Diagnosis.PARTITIONED, D
 
 
 def expectation(
-    machine: Machine, preview: FailoverPreview, policy: Policy, *, has_steps: bool = False
+    machine: Machine, preview: FailoverPreview, now: Now, policy: Policy, *, has_steps: bool = False
 ) -> str:
     """Describe whether and when an unhealthy primary will be replaced.
 
@@ -42,7 +42,7 @@ def expectation(
     if condition is None:
         return ""
     left_s = time_to_failover_s(machine, policy)
-    if left_s and not preview.obstacles and machine.stall_failover_at is None:
+    if left_s and not preview.obstacles and not was_repeated(machine, now):
         period = span(max(1, round(left_s)))
         return f"If it cannot commit for another {period}, {preview.candidate} will be promoted."
     if left_s or condition is FailsOver.AT_ONCE:

@@ -10,8 +10,11 @@ from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import LOCK_NOT_AVAILABLE, ClusterView, Outcome
 from failoverd.core.facts.commits import OUT_OF_TRANSACTION_IDS, Activity
 from failoverd.core.facts.dead_man import Phase
+from failoverd.core.facts.evidence import Evidence
+from failoverd.core.failover.preview import preview_failover
 from failoverd.core.policy import Choice
 from failoverd.core.reconcile.dead_man_lease import skips_renewals
+from failoverd.core.reporting.advice import expectation
 from failoverd.core.reporting.way_out import way_out
 from failoverd.core.state.effects import Fence, ReadSettings, StopMode
 from failoverd.core.state.events import (
@@ -21,7 +24,8 @@ from failoverd.core.state.events import (
     OperatorSwitchover,
     Trigger,
 )
-from failoverd.core.state.states import Blocked, Fencing, Watching
+from failoverd.core.state.results import EffectFailed
+from failoverd.core.state.states import Blocked, Fencing, Reverting, Watching
 from tests.support.builders import (
     PAIR,
     PG1,
@@ -88,6 +92,7 @@ def after(seconds, primary, *standbys, daemon=None):
         pytest.param(failing(outcome=Outcome.FAILING), replaying(0, 40), id="inserts fail"),
         pytest.param(failing("fresh", Outcome.REJECTED, "P9999"), streaming(), id="unknown error"),
         pytest.param(failing("fresh", Outcome.FAILING), replaying(1), id="only our own commits"),
+        pytest.param(says(Outcome.STARTING_UP), cut_off(), id="crash recovery"),
         pytest.param(failing(), replaying(30, wal_bytes=0), id="old commits are replayed"),
         pytest.param(failing("fresh"), streaming(reach=Outcome.TIMED_OUT), id="nobody logs in"),
         pytest.param(
@@ -196,6 +201,39 @@ def test_second_failover_for_a_stall_waits_for_an_operator():
 
     daemon.told(OperatorAcknowledges("me"))
     assert isinstance(after(2, failing(), daemon=daemon).state, Fencing)
+
+
+@pytest.mark.parametrize(("ago_s", "is_announced"), [(7200, False), (2 * 86400, True)])
+def test_countdown_is_shown_unless_the_failover_would_be_a_repeat(ago_s, is_announced):
+    daemon = watching(RULE)
+    daemon.machine = replace(daemon.machine, stall_failover_at=daemon.now.wall - ago_s)
+    machine = after(8, failing(), daemon=daemon).machine
+    text = expectation(machine, preview_failover(machine, daemon.now, RULE), daemon.now, RULE)
+    assert ("pg2 will be promoted" in text) is is_announced
+
+
+def test_fence_is_repeated_in_the_moment_when_a_flapping_link_is_up():
+    daemon = after(LIMIT_S + 2, failing())
+    daemon.answered(Fence, EffectFailed("no_proof", Evidence("the host did not respond")))
+    assert isinstance(daemon.state, Blocked)
+    daemon.sees(healthy(), streaming())
+    assert isinstance(daemon.state, Fencing)
+
+
+def test_blocked_failover_ends_once_the_primary_works_steadily():
+    daemon, failure = after(LIMIT_S + 2, failing()), EffectFailed("no_proof", Evidence("no SSH"))
+    for _ in range(6):
+        if isinstance(daemon.state, Fencing):
+            daemon.answered(Fence, failure)
+        daemon.sees(healthy(), streaming())
+    assert isinstance(daemon.state, (Reverting, Watching))
+
+
+def test_outage_counts_from_the_last_commit_that_was_seen():
+    daemon = watching(replace(RULE, write_check_interval_s=10))
+    last_commit = daemon.at
+    daemon.sees(failing(activity=Activity(last_commit, 0, 0, 0, last_commit)), streaming())
+    assert last_commit - 3 < daemon.machine.memory.outage.last_worked < last_commit
 
 
 def test_switch_stays_armed_and_its_witnesses_are_frozen_beside_the_fence():

@@ -32,7 +32,7 @@ def test_limit_applies_while_applications_stay_connected():
 def advice_of(cluster):
     machine, policy = cluster.machine, cluster.policy
     preview = preview_failover(machine, cluster.now, policy)
-    return expectation(machine, preview, policy), way_out_of(cluster).command
+    return expectation(machine, preview, cluster.now, policy), way_out_of(cluster).command
 
 
 def test_advice_gives_the_time_left_and_the_command():
