@@ -181,7 +181,8 @@ async def _expire_early(arming: Arming, renewed: Instant, effect: Fence, attempt
     """
     context = attempt.context
     is_reachable = effect.is_forced or any(n == attempt.name for n, _ in attempt.runs.answered)
-    if not (is_reachable and arming.lease and renewed <= context.boottime()):
+    is_over = renewed <= context.boottime()
+    if effect.mode is StopMode.FAST or not (is_reachable and arming.lease and is_over):
         return False
     status = await attempt.call("dead_man_status", {}, LOOK_LIMIT_S)
     clock = host_clock_reading(status, context.monotonic(), context.monotonic())

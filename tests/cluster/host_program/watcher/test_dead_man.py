@@ -416,7 +416,12 @@ async def test_override_releases_the_lease_and_drops_its_marker(gated, standby):
 
 
 @pytest.mark.long
-async def test_daemon_arms_and_its_proof_ends_after_the_server_has_stopped(gated, standby):
+@pytest.mark.parametrize(
+    "fence",
+    [Fence(PG1, StopMode.FAST, EPOCH), Fence(PG1, StopMode.IMMEDIATE, EPOCH, is_forced=True)],
+    ids=["expiry", "early expiry"],
+)
+async def test_daemon_arms_and_its_proof_ends_after_the_server_has_stopped(gated, standby, fence):
     context = replace(
         effect_context(gated.server, standby),
         view=ClusterView({PG2: streaming()(PG2, 0.0)}),
@@ -432,5 +437,5 @@ async def test_daemon_arms_and_its_proof_ends_after_the_server_has_stopped(gated
     attempt = Attempt(replace(context, arming=arming), PG1, "no_proof", EPOCH)
     # The proof would leave a host that answers to the method `stop`, unless that has failed.
     attempt.runs.answered.add((PG1, "stop"))
-    proof = await dead_man_expired(Fence(PG1, StopMode.FAST, EPOCH), attempt)
+    proof = await dead_man_expired(fence, attempt)
     assert (proof.kind, postgres.processes(gated.server)) == (ProofKind.DEAD_MAN_EXPIRED, ())
