@@ -4,6 +4,9 @@ A client's timeout frees nothing on the server: a login that waits for a lock st
 does a statement that waits for the disk. Work that a caller has given up on is therefore counted
 until the server ends it, and later callers wait for it instead of adding their own.
 
+A network cut hides that end, and only another login can show whether the stall is over. After a
+login was lost in that way, logins are made one at a time until one succeeds.
+
 The host program does the same for its logins (host_program/probes/probe_peer.sh).
 """
 
@@ -57,6 +60,8 @@ class ServerBudget:
         self._logins: set[Request] = set()
         self._abandoned: set[Request] = set()
         self._waiters: set[asyncio.Future[None]] = set()
+        self.has_lost_login = False
+        """Whether the server may still hold a login whose connection has broken."""
 
     @property
     def is_stalled(self) -> bool:
@@ -72,6 +77,9 @@ class ServerBudget:
         abandoned_logins = [request for request in self._abandoned if not request.statement]
         unanswered = len(self._logins) + len(self._abandoned)
         match purpose:
+            case Purpose.PROBE | Purpose.ACTION if self.has_lost_login:
+                is_only_login = not (self._logins or abandoned_logins)
+                return is_only_login and (purpose is Purpose.PROBE or unanswered < MOST_UNANSWERED)
             case Purpose.CHECK:
                 return not (self._logins or abandoned_logins) and unanswered < MOST_UNANSWERED
             case Purpose.PROBE if not (self._logins or abandoned_logins):

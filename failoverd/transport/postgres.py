@@ -466,6 +466,8 @@ def _abandon(request: Request, wire: Wire, budget: ServerBudget, monotonic: Mono
     def on_end(has_answered: bool) -> None:  # noqa: FBT001
         if has_answered:
             budget.note_late_answer(request, monotonic())
+        elif not request.statement:
+            budget.has_lost_login = True
         budget.release(request)
 
     if wire.abandon(on_end):
@@ -630,6 +632,12 @@ async def login_turn(
     except asyncio.CancelledError:
         _abandon(request, wire, budget, monotonic)
         raise
+    except Exception as error:
+        if sql_outcome(error, connecting=True).outcome in (Outcome.TIMED_OUT, Outcome.LOST):
+            budget.has_lost_login = True
+        raise
+    else:
+        budget.has_lost_login = False
     finally:
         budget.end_login(request)
 

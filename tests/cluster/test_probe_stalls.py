@@ -16,6 +16,7 @@ from failoverd.core.facts.cluster import LOCK_NOT_AVAILABLE, UNANSWERED, Outcome
 from failoverd.demo import postgres
 from failoverd.probe.node import Attention, NodeProbe
 from failoverd.probe.server import SqlProbe
+from failoverd.transport import wire
 from failoverd.transport.application_connection import ClientLogin, visit
 from failoverd.transport.budget import MOST_UNANSWERED, Purpose
 from failoverd.transport.postgres import connect
@@ -120,6 +121,23 @@ async def test_polls_leave_two_logins_at_most_and_name_the_lock(polled, monkeypa
         assert holder.pid in postgres.processes(server)
     await until_released(target.address.budget)
     assert (await probe.round(5, write_check=False, fresh_due=True)).fresh.ok
+
+
+async def test_network_cut_during_a_lock_adds_one_login_and_delays_no_recovery(polled, monkeypatch):
+    monkeypatch.setattr("failoverd.transport.budget.SECOND_LOGIN_AFTER_S", TIMEOUT_S)
+    server, target, probe = polled
+    with locked(server, "pg_authid"):
+        for cuts in range(3):
+            for _ in range(4):
+                result = await probe.round(TIMEOUT_S, write_check=False, fresh_due=True)
+                assert result.fresh.code == UNANSWERED
+            await connect(target.address, monotonic, 0.1, purpose=Purpose.ACTION)
+            assert waiting_logins(server) == MOST_UNANSWERED + cuts
+            for watcher in list(wire._watchers):  # A cut ends them without the server's knowledge.
+                watcher.cancel()
+            await until_released(target.address.budget)
+    assert (await probe.round(5, write_check=False, fresh_due=True)).fresh.ok
+    assert not target.address.budget.has_lost_login
 
 
 async def test_lock_wait_names_the_statement_and_its_blocker_without_literals(polled):
