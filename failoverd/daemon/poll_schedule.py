@@ -179,6 +179,8 @@ class PollSchedule:
             fresh_every_s = max(fresh_every_s, routine_s)
         elif is_stalled_primary or not all(r.heard for r in machine.view.daemons.values()):
             fresh_every_s = 0.0  # Another daemon that cannot reach the primary needs our report.
+        elif _is_lock_news(machine, self._fresh_at):
+            fresh_every_s = 0.0
         # A poll that starts slightly early must not skip the probe.
         fresh = now - self._fresh_at >= fresh_every_s - policy.interval_s / 2
         if host:
@@ -245,6 +247,16 @@ def poll_interval_s(pace: Pace, now: Instant, machine: Machine, policy: Policy) 
         return policy.interval_s
     slowdown = min(LONGEST_SLOWDOWN, math.ceil(pace.lasting_delay_s(now) / SLOW_S))
     return policy.interval_s * slowdown
+
+
+def _is_lock_news(machine: Machine, tested_at: Instant) -> bool:
+    """Return whether a standby's lock is newer than the last test of a login to the primary.
+
+    It has probably come from there. Otherwise the dead-man switch is disarmed for that standby.
+    """
+    since = machine.dead_man_unlike_since
+    is_newer = since is not None and tested_at < since
+    return is_newer and any(report.logins_wait for report in machine.view.nodes.values())
 
 
 def _must_test_disks(machine: Machine, policy: Policy) -> bool:

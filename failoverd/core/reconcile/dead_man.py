@@ -76,6 +76,9 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
     reason = why_disarm(machine, policy)
     if reason:
         return disarm_dead_man(machine, reason)
+    if machine.looked_at and machine.primary_report.logins_wait:
+        # The standbys replay the primary's lock, so their delay must count from its end.
+        machine = replace(machine, dead_man_unlike_since=None)
     # A switch that was just disarmed is armed again only after a later poll.
     watched = isinstance(machine.state, Watching) and machine.diagnosis in FINE
     if not isinstance(event, Observed) or not watched or policy.dead_man is None:

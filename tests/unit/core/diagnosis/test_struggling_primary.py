@@ -7,7 +7,13 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis
-from failoverd.core.facts.cluster import UNANSWERED, LockSession, LockWait, Outcome
+from failoverd.core.facts.cluster import (
+    LOCK_NOT_AVAILABLE,
+    UNANSWERED,
+    LockSession,
+    LockWait,
+    Outcome,
+)
 from failoverd.core.facts.dead_man import Phase
 from failoverd.core.reconcile.dead_man_status import why_not_armed
 from failoverd.core.reporting.way_out import way_out
@@ -130,3 +136,43 @@ def test_switch_is_armed_only_once_the_primary_is_no_longer_overloaded():
     assert "too slowly" in why_not_armed(daemon.machine, daemon.now, daemon.policy)
     daemon.sees(well(), streaming())
     assert daemon.machine.dead_man.phase is Phase.ASKED
+
+
+def refusing_logins(node):
+    """Describe a server that answers in the open session, while its logins meet a lock."""
+
+    def locked(name, at):
+        report = node(name, at)
+        fresh = replace(report.fresh, outcome=Outcome.REJECTED, code=LOCK_NOT_AVAILABLE)
+        return replace(report, fresh=fresh)
+
+    return locked
+
+
+def test_switch_stays_armed_if_a_standby_sees_a_lock_first_and_its_end_last():
+    daemon, standby = armed(), refusing_logins(streaming())
+    daemon.sees(well(), standby)
+    for _ in range(10):
+        daemon.sees(refusing_logins(well()), standby)
+    daemon.sees(well(), standby).sees(well(), standby).sees(well(), streaming())
+    assert daemon.machine.dead_man.phase is Phase.ARMED
+
+
+def test_switch_is_disarmed_if_only_the_standby_stays_locked():
+    daemon = armed()
+    for _ in range(7):
+        daemon.sees(well(), refusing_logins(streaming()))
+    assert daemon.machine.dead_man.phase is Phase.DISARMING
+
+
+def test_lock_on_a_standby_brings_the_login_to_the_primary_forward_once():
+    daemon, schedule = armed(replace(BOTH, fresh_interval_s=10.0)), PollSchedule(PollBudget())
+
+    def logs_in(standby):
+        daemon.sees(well(), standby)
+        return schedule.attention(
+            PG1, daemon.at + 0.5, daemon.machine, daemon.policy, doubt=False, primary_address=None
+        ).fresh
+
+    assert [logs_in(streaming()) for _ in range(2)] == [True, False]
+    assert [logs_in(refusing_logins(streaming())) for _ in range(3)] == [True, False, False]
