@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from failoverd.clock import iso_time
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
+from failoverd.core.reporting.lock_wait import lock_wait_text
 from failoverd.core.state import results
 from failoverd.core.state.results import ANSWERS
 from failoverd.core.state.states import StateName
@@ -89,6 +90,12 @@ def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iter
         IncidentOutcome.SUCCEEDED,
     ):
         yield on_one_line(entry.sentence)
+    yield from _further_milestones(entry, old)
+
+
+def _further_milestones(entry: JournalEntry, old: str) -> Iterator[str]:
+    if entry.lock_wait is not None:
+        yield on_one_line(lock_wait_text(entry.lock_wait))
     if entry.ends_outage and not (entry.restarts or entry.adopted):
         yield f"{old} accepts writes again"
     if entry.election is not None and entry.election.candidate is not None:

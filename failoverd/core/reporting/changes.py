@@ -27,6 +27,7 @@ from failoverd.core.reconcile.logical_slots import has_failover_slots
 from failoverd.core.reporting.change_table import UNWORDED, ChangeTable, LogLevel, StepFacts
 from failoverd.core.reporting.event_sentences import event_message
 from failoverd.core.reporting.journal_entry import EntryKind
+from failoverd.core.reporting.lock_wait import lock_wait_text, new_lock_wait
 from failoverd.core.reporting.message import Message
 from failoverd.core.reporting.recovery import restart_results
 from failoverd.core.reporting.restore import fork_choices
@@ -144,6 +145,13 @@ def new_diagnosis(step: StepFacts) -> Messages:
     """Report a new diagnosis of the primary, unless the new state has described it."""
     if step.before.diagnosis is not step.after.diagnosis:
         yield UNWORDED if _has_moved(step) else diagnosis_message(step.after)
+
+
+@TABLE.row(EntryKind.DIAGNOSIS, rank=96, level=LogLevel.WARNING)
+def locked_logins(step: StepFacts) -> Messages:
+    """Report the statement for whose lock the primary's logins wait, and its blocker."""
+    if wait := new_lock_wait(step.before, step.after):
+        yield lock_wait_text(wait)
 
 
 # Everything else.

@@ -10,6 +10,7 @@ from failoverd.core.diagnosis.memory import OF_ONE_PROCESS, Memory
 from failoverd.core.diagnosis.restored_primary import rewound_bytes
 from failoverd.core.diagnosis.wal_rate import NO_MATTER, capped_wal_rate
 from failoverd.core.facts.storage import marks_of
+from failoverd.core.reporting.lock_wait import new_lock_wait
 from failoverd.core.state.machine import Machine
 
 _durable_machine_fields = operator.attrgetter(
@@ -29,7 +30,7 @@ def durable_change(before: Machine, after: Machine) -> bool:
     """Return whether two cluster states differ in anything that must survive a daemon restart."""
     if _durable_machine_fields(before) != _durable_machine_fields(after):
         return True
-    if rewound_bytes(before.memory, after.memory):
+    if rewound_bytes(before.memory, after.memory) or new_lock_wait(before, after):
         return True
     if (before.memory.keep_from is None) != (after.memory.keep_from is None):
         return True

@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
-from failoverd.core.facts.cluster import SyncBypass
+from failoverd.core.facts.cluster import LockWait, SyncBypass
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.evidence import CommandRun, WalLoss
 from failoverd.core.facts.logical_slots import SlotFate
@@ -161,6 +161,8 @@ class JournalEntry:
     """What was done about a slow archive, if this entry records a promotion."""
     may_reuse_timeline: bool = stored(False, added=True)
     """Whether that promotion chose its timeline without an answer from the archive."""
+    lock_wait: LockWait | None = stored(None, added=True)
+    """What the primary's logins wait for, if this entry is the first to name it."""
 
     @property
     def statement(self) -> str:

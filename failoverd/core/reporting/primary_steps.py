@@ -13,7 +13,7 @@ from failoverd.core.diagnosis.commit_stall import (
 )
 from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, PrimaryView, is_slow_but_alive
 from failoverd.core.diagnosis.overload import is_overloaded
-from failoverd.core.facts.cluster import GateState, HostFacts, LockSession, LockWait, Look, Outcome
+from failoverd.core.facts.cluster import GateState, HostFacts, LockWait, Look, Outcome
 from failoverd.core.facts.commits import WHAT_HOLDS_BACK_VACUUM
 from failoverd.core.failover.crash_restart_safety import (
     DownCause,
@@ -24,6 +24,7 @@ from failoverd.core.failover.crash_restart_safety import (
     why_unseen,
 )
 from failoverd.core.policy import OnCrash
+from failoverd.core.reporting.lock_wait import lock_wait_text
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.rival_steps import without_silent_successors
 from failoverd.core.reporting.step_plan import RELOAD, StepPlan
@@ -128,9 +129,7 @@ def _end_lock_wait(plan: StepPlan, wait: LockWait | None) -> StepPlan:
         summary = f"End the session on {primary} that locks a system catalog."
         detail = "`ps -fC postgres` there shows the statements that are waiting or running."
         return plan.then(obstacle, NextStep(Action.REPAIR_SERVER, summary, primary, detail=detail))
-    session = wait.session
-    detail = f"Logins wait for {_session_text(session)}"
-    detail += f", which waits for {_session_text(wait.blocker)}." if wait.blocker else "."
+    session, detail = wait.session, lock_wait_text(wait)
     if not session.pid:
         summary = "Commit or roll back that transaction in a session that is already open."
         return plan.then(obstacle, NextStep(Action.REPAIR_SERVER, summary, primary, detail=detail))
@@ -142,14 +141,6 @@ def _end_lock_wait(plan: StepPlan, wait: LockWait | None) -> StepPlan:
         risk = "This aborts its transaction, or the part since its last savepoint."
     step = NextStep(Action.REPAIR_SERVER, summary, primary, command, primary, risk, detail=detail)
     return plan.then(obstacle, step)
-
-
-def _session_text(session: LockSession) -> str:
-    if not session.pid:
-        return "a prepared transaction"
-    statement = f'"{session.statement}"' if session.statement else "an unknown statement"
-    state = "an open transaction after " if session.is_idle else ""
-    return f"{state}{statement} (pid {session.pid})"
 
 
 def _can_be_killed(plan: StepPlan) -> bool:

@@ -17,6 +17,7 @@ from failoverd.core.reporting.changes import as_judged, was_restarted_while_away
 from failoverd.core.reporting.durable_change import DURABLE_MEMORY, learnt_text
 from failoverd.core.reporting.event_sentences import event_text
 from failoverd.core.reporting.journal_entry import ADOPTED, EntryKind, IncidentOutcome, JournalEntry
+from failoverd.core.reporting.lock_wait import new_lock_wait
 from failoverd.core.reporting.observation_lines import observation_lines
 from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.reporting.recovery import hold_of, restart_results
@@ -86,6 +87,7 @@ def build_entry(step: StepFacts, kind: EntryKind, changes: Sequence[Change]) -> 
         owed_targets=tuple(after.targets_to_redirect) if succeeded else (),
         archive_note="" if promoted is None else promoted.archive_note,
         may_reuse_timeline=promoted is not None and promoted.may_reuse_timeline,
+        lock_wait=new_lock_wait(before, after),
         restarts=restart_results(before, after),
         switch_fired=before.incident is None
         and after.incident is not None

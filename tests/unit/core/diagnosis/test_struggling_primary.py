@@ -20,8 +20,10 @@ from failoverd.core.reporting.way_out import way_out
 from failoverd.core.state.events import DeadManLost
 from failoverd.core.state.states import Suspect
 from failoverd.daemon.poll_schedule import PollBudget, PollSchedule
+from failoverd.observability.incident_report import markdown
 from tests.support.builders import PG1, PG2, PG3, TRIO, cut_off, gone, hung, streaming, watching
 from tests.support.dead_man import BOTH, armed, well
+from tests.support.incident_teller import Teller
 
 VACUUM = LockWait(LockSession(7, "vacuum full pg_class", False), LockSession(5, "select", True))
 
@@ -90,6 +92,18 @@ def test_step_for_a_lock_names_the_statement_and_its_blocker():
     assert (step.command, step.run_on) == ("kill -INT 7", PG1)
     assert '"vacuum full pg_class" (pid 7)' in step.detail
     assert "(pid 5)" in step.detail
+
+
+@pytest.mark.parametrize("unnamed_rounds", [0, 3], ids=["at once", "later"])
+def test_report_of_a_lock_names_the_statement_and_its_blocker_once(unnamed_rounds):
+    teller, unnamed = Teller(watching()), silent(lambda _: {"logins_wait": True})
+    for primary in [*[unnamed] * unnamed_rounds, *[LOCKED] * 5, well()]:
+        teller.daemon.sees(primary, streaming())
+    records = teller.of(0)
+    assert sum("vacuum full pg_class" in entry.sentence for _, entry in records) == 1
+    report = markdown("main", "s1", records, full=False)
+    assert "(pid 7), which waits for" in report
+    assert "(pid 5)" in report
 
 
 def test_step_for_a_slow_primary_offers_relief_before_a_failover():

@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis
+from failoverd.core.facts.cluster import LockSession, LockWait, Outcome
 from failoverd.core.facts.evidence import Evidence
 from failoverd.core.facts.maintenance import Maintenance
 from failoverd.core.facts.sync_guarantee import Relaxation, SyncChange
@@ -25,7 +26,7 @@ from failoverd.core.state.recovery import RestartPhase, ServerRestart
 from failoverd.core.state.results import EffectFailed
 from failoverd.core.state.rolling_restart import RestartRequest, RollingRestart
 from failoverd.core.state.states import Starting
-from tests.support.builders import PAIR, PG1, PG2, crashed, watching
+from tests.support.builders import PAIR, PG1, PG2, crashed, says, streaming, watching
 from tests.support.dead_man import armed
 from tests.support.logical_slots import COPY, KEEP, Publishing, follower, publisher
 
@@ -49,6 +50,14 @@ def restarted_while_away():
     return step(before=replace(remembering(calibrations={PG1: earlier}), state=Starting()))
 
 
+def lock_found():
+    before = watching().sees(says(Outcome.REJECTED), streaming()).machine
+    report, wait = before.primary_report, LockWait(LockSession(7, "vacuum full", False), None)
+    locked = replace(report, server=replace(CALM.primary_report.server, lock_wait=wait))
+    view = replace(before.view, nodes={**before.view.nodes, PG1: locked})
+    return step(before=before, after=replace(before, view=view))
+
+
 def standby_released():
     waiting = Publishing(KEEP).watches(publisher("pg2"), follower(COPY)).machine
     return step(before=waiting, after=remembering(waiting, slots_wait_for={}))
@@ -66,6 +75,7 @@ EXAMPLES = {
     "new_diagnosis": (
         step(after=replace(CALM, diagnosis=Diagnosis.READ_ONLY)), EntryKind.DIAGNOSIS, WARNING,
     ),
+    "locked_logins": (lock_found(), EntryKind.DIAGNOSIS, WARNING),
     "misdirected_targets": (
         step(
             before=replace(CALM, targets={PROXY: TargetJob(PG1)}),
