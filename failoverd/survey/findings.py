@@ -219,11 +219,14 @@ class ReadinessFindings(Findings):
                 node.host, arguments, clock.monotonic, clock.wall, REACH_S, previous
             )
 
-        look, result = await _probe_with_retries(probe, Instant(turn.began_at + HOST_S))
+        # A repetition would wait for the first call, so a host that is up gets the full time.
         until = Instant(turn.began_at + REACH_S)
-        if look.outcome is Outcome.TIMED_OUT and (turn.basis or scope.has_answered(node.name)):
+        first_until = until if turn.basis else Instant(turn.began_at + HOST_S)
+        look, result = await _probe_with_retries(probe, first_until)
+        is_up = turn.basis or scope.has_answered(node.name)
+        if look.outcome is Outcome.TIMED_OUT and is_up and clock.monotonic() < until:
             look, result = await _probe_with_retries(probe, until)
-        elif result is not None and (result.timed_out or result.login_s > SLOW_LOGIN_S):
+        elif result is not None and _may_improve(result, node):
             # Measure again: the first probe includes connecting, or the host was briefly busy.
             _, again = await _probe_until(probe, until)
             result = min(again or result, result, key=lambda r: (len(r.timed_out), r.login_s))
@@ -264,6 +267,12 @@ class ReadinessFindings(Findings):
         rungs = [rung for rung in node.rungs if not isinstance(rung, Stop)]
         trials = await asyncio.gather(*(_trial(node, rung) for rung in rungs))
         self.rungs[node.name] = tuple(trials)
+
+
+def _may_improve(result: HostReadiness, node: Node) -> bool:
+    """Return whether to probe a host again. One that is known to be slow would be no quicker."""
+    is_surprise = result.login_s > SLOW_LOGIN_S and not node.host.budget.is_slow(clock.monotonic())
+    return bool(result.timed_out) or is_surprise
 
 
 async def _ipv4(host: str) -> str:

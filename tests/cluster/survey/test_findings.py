@@ -40,6 +40,38 @@ async def test_routine_round_reads_neither_relations_nor_their_files(primary):
     assert (len(host.inventory.objects), host.inspected_databases, host.database_count) == (1, 2, 2)
 
 
+def delay_calls(node, monkeypatch, delay_s):
+    """Make each call of the host take longer, as on a busy one. Return the verbs, as they run."""
+    verbs, call = [], node.host.call
+
+    async def delayed(verb, arguments, **options):
+        verbs.append(verb)
+        await asyncio.sleep(delay_s)
+        answer = await call(verb, arguments, **options)
+        return replace(answer, run=replace(answer.run, duration_s=answer.run.duration_s + delay_s))
+
+    monkeypatch.setattr(node.host, "call", delayed)
+    return verbs
+
+
+@pytest.mark.parametrize("host_s", [0.2, 30], ids=["late answer", "slow answer"])
+async def test_host_that_is_known_to_be_slow_is_inspected_once(primary, monkeypatch, host_s):
+    findings, node = ReadinessFindings(), effect_context(primary).nodes["pg1"]
+    await collect(findings, node)
+    monkeypatch.setattr("failoverd.survey.findings.HOST_S", host_s)
+    node.host.budget.note_lagging_server(servers.monotonic())
+    verbs = delay_calls(node, monkeypatch, 0.4)
+    assert await collect(findings, node) == {}
+    assert verbs == ["readiness", "gate_status"]
+
+
+async def test_slow_login_to_another_host_is_measured_again(primary, monkeypatch):
+    findings, node = ReadinessFindings(), effect_context(primary).nodes["pg1"]
+    verbs = delay_calls(node, monkeypatch, 0.4)
+    await collect(findings, node)
+    assert verbs.count("gate_status") == 2
+
+
 async def test_trial_that_hangs_on_the_host_keeps_the_problem_that_it_found_before(primary):
     findings, node = ReadinessFindings(), effect_context(primary).nodes["pg1"]
     postgres.sql(primary, "alter system set shared_preload_libraries = absent")
