@@ -157,9 +157,10 @@ class Detection(Section):
     fast_path: bool = True
     """Fail over once two rounds prove the primary dead, without waiting for `failures` rounds."""
     busy_limit: Duration = duration("60s")
-    """How long a running primary may refuse connections before the verdict says "Needs you".
+    """How long a running primary may accept no new session before the verdict says "Needs you".
 
-    That sends a notification and logs an error. `FailoverdPrimarySuspect` does not depend on it.
+    That sends a notification and logs an error, but starts no failover. `FailoverdPrimarySuspect`
+    does not depend on it.
     """
     recovery_limit: Duration = duration("5min")
     """How long the primary may spend in crash recovery or a shutdown before it counts as failed."""

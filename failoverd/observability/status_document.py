@@ -8,6 +8,7 @@ from dataclasses import replace
 from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.commands.restore import is_choice_of_history
 from failoverd.core.diagnosis.diagnosis import (
+    REFUSALS,
     ROW_OF,
     Diagnosis,
     diagnose,
@@ -373,14 +374,27 @@ def _diagnosis_detail(machine: Machine, now: Now, policy: Policy) -> str:
         Diagnosis.BUSY: ("busy_limit", policy.busy_limit_s),
         Diagnosis.HALF_HUNG: ("half_hung_after", policy.half_hung_after_s),
     }
-    if machine.memory.shutting_down_since is not None:
+    is_shutting_down = machine.memory.shutting_down_since is not None
+    if is_shutting_down:
         limits[Diagnosis.BUSY] = limits[Diagnosis.RECOVERING]
     state, lasted = machine.state, ""
     # The state keeps its last diagnosis while failoverd is blind.
     if isinstance(state, Suspect) and state.diagnosis in limits.keys() & {machine.diagnosis}:
         key, limit_s = limits[state.diagnosis]
-        lasted = f" for {now.monotonic - state.since:.0f} s (detection.{key} is {limit_s:.0f} s)"
+        lasted = f" for {now.monotonic - state.since:.0f} s"
+        if state.diagnosis is not Diagnosis.BUSY or is_shutting_down or _refuses(machine):
+            lasted += f" (detection.{key} is {limit_s:.0f} s)"
     return f"{primary_message(machine).strip()}{lasted}".strip()
+
+
+def _refuses(machine: Machine) -> bool:
+    """Return whether the primary turns logins away, as opposed to letting them wait.
+
+    Beside a lock or a slow answer, `busy_limit` would read as the time until the wait is ended.
+    """
+    report = machine.primary_report
+    has_refused = report.held.outcome in REFUSALS or report.fresh.outcome in REFUSALS
+    return has_refused and not report.logins_wait
 
 
 def _dead_man(machine: Machine, now: Now, policy: Policy) -> DeadManStatus | None:

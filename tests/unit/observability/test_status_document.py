@@ -9,7 +9,7 @@ import pytest
 
 from failoverd.cli.status import status_screen
 from failoverd.core.diagnosis.diagnosis import Diagnosis
-from failoverd.core.facts.cluster import ClusterView, Outcome
+from failoverd.core.facts.cluster import LOCK_NOT_AVAILABLE, UNANSWERED, ClusterView, Outcome
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.facts.evidence import Evidence
 from failoverd.core.policy import Mode
@@ -28,7 +28,7 @@ from failoverd.core.state.states import Suspect
 from failoverd.core.wanted_effects import effects_of_state
 from failoverd.observability import log
 from failoverd.observability.status_document import status_document
-from tests.support.builders import PAIR, PG1, cut_off, gone, says, streaming, watching
+from tests.support.builders import PAIR, PG1, cut_off, gone, healthy, says, streaming, watching
 from tests.support.incident_teller import Teller
 from tests.support.reported import reported
 from tests.support.scripted_failover import PG2, POLICY, Story, dead, failover, well
@@ -221,6 +221,24 @@ def test_status_describes_the_last_probe_in_words_and_names_only_a_limit_that_ap
         "Last probe: pg1 cannot be assessed: failoverd cannot reach"
     )
     assert "busy_limit" not in last_probe(daemon)
+
+
+@pytest.mark.parametrize(
+    ("outcome", "code", "is_slow"),
+    [(Outcome.REJECTED, LOCK_NOT_AVAILABLE, False), (Outcome.TIMED_OUT, UNANSWERED, True)],
+    ids=["lock", "slow"],
+)
+def test_status_counts_down_to_no_limit_while_logins_only_wait(outcome, code, is_slow):
+    def waiting(name, at):
+        report = healthy()(name, at)
+        fresh = replace(report.fresh, outcome=outcome, code=code)
+        return replace(report, fresh=fresh, is_slow=is_slow)
+
+    daemon = watching()
+    for _ in range(4):
+        daemon.sees(waiting, streaming())
+    assert daemon.machine.diagnosis is Diagnosis.BUSY
+    assert last_probe(daemon).endswith(" for 3 s.")
 
 
 @pytest.mark.parametrize(
