@@ -118,6 +118,7 @@ class ReadinessMonitor:
         self._probed: dict[NodeName, tuple[Instant, object]] = {}
         """When each node was last probed, and the value of `basis_of` then."""
         self._requested_run: asyncio.Task[None] | None = None
+        self._background_round: asyncio.Task[None] | None = None
         self._raised_at: dict[tuple[str, str], Instant] = {}
         """Since when each check has degraded the verdict, by its name and node."""
         self._judged = Situation()
@@ -156,8 +157,13 @@ class ReadinessMonitor:
         monitoring cannot work without memory, and a restart frees it.
         """
         while True:
+            self._background_round = background = asyncio.create_task(self._round())
             try:
-                await self._round()
+                await asyncio.gather(background, return_exceptions=True)  # look_now may cancel it.
+                if not background.cancelled():
+                    background.result()
+                elif self._requested_run is not None:
+                    await asyncio.wait({self._requested_run})
             except Exception as error:  # A bug in a check: report it and carry on.
                 if is_out_of_memory(error):
                     raise
@@ -251,10 +257,17 @@ class ReadinessMonitor:
         """Run a whole round now, with the usual timeouts. Concurrent callers share it.
 
         A background round in progress would not do, because it may predate the operator's fix.
+        It is ended if a host is slow, where the two would take turns until both had timed out.
         """
         if self._requested_run is None or self._requested_run.done():
+            if self._background_round is not None and self._has_slow_host():
+                self._background_round.cancel()
             self._requested_run = asyncio.create_task(self._probe_everything())
         await asyncio.shield(self._requested_run)
+
+    def _has_slow_host(self) -> bool:
+        budgets, now = (node.host.budget for node in self._nodes.values()), clock.monotonic()
+        return any(budget.is_slow(now) or budget.last_probe_s > SLOW_PROBE_S for budget in budgets)
 
     async def _probe_everything(self) -> None:
         for _ in range(MAX_REPEATS):

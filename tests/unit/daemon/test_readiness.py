@@ -21,6 +21,7 @@ from failoverd.core.state.events import (
 from failoverd.daemon.readiness_situation import situation_of
 from failoverd.survey.comparison import ComparisonUpdater
 from failoverd.survey.findings import ReadinessFindings
+from failoverd.transport.budget import HostBudget
 from tests.support.builders import (
     HOSTS,
     PG2,
@@ -296,6 +297,45 @@ async def test_requested_round_is_repeated_after_a_reload():
     readiness.judge = lambda: None
     await readiness.look_now()
     assert (probed[-1] is watched.nodes, readiness.is_of_now) == (True, True)
+
+
+@pytest.mark.parametrize(("probe_s", "most_at_once"), [(3.0, 1), (0.1, 2)], ids=["slow", "quick"])
+async def test_requested_round_replaces_a_background_round_on_a_slow_host(
+    probe_s, most_at_once, monkeypatch
+):
+    daemon, running, at_once, began = watching(), set(), [], asyncio.Event()
+    host = SimpleNamespace(budget=HostBudget())
+    host.budget.note_probe(probe_s, daemon.at)
+
+    async def collect(*_):
+        running.add(asyncio.current_task())
+        at_once.append(len(running))
+        began.set()
+        try:
+            await asyncio.sleep(0.2)
+        finally:
+            running.discard(asyncio.current_task())
+
+    monkeypatch.setattr(ReadinessFindings, "collect", collect)
+    monkeypatch.setattr(ComparisonUpdater, "update", AsyncMock())
+    monkeypatch.setattr(ComparisonUpdater, "update_if_due", AsyncMock())
+    nodes = {PG2: SimpleNamespace(name=PG2, rungs=(), host=host)}
+    watched = SimpleNamespace(machine=daemon.machine, policy=daemon.policy, nodes=nodes)
+    readiness, resting = monitor_of(watched, tuple), asyncio.Event()
+
+    async def rest(_seconds):
+        resting.set()
+        await asyncio.Event().wait()
+
+    readiness.judge, readiness._wait_between_probes = lambda: None, rest
+    readiness._can_wait = lambda _: False
+    background = asyncio.create_task(readiness.run())
+    await began.wait()
+    await readiness.look_now()
+    await asyncio.wait_for(resting.wait(), 5)
+    background.cancel()
+    await asyncio.wait({background})
+    assert (len(at_once), max(at_once), background.cancelled()) == (2, most_at_once, True)
 
 
 async def test_probes_that_are_outdated_twice_are_repeated_before_they_are_judged():
