@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import asyncio
 
-from failoverd.core.facts.cluster import Outcome
+from failoverd.core.facts.cluster import UNANSWERED, Outcome
 from failoverd.core.facts.dead_man import FIRED, HOLD_S, HostClockReading, ServerRun
 from failoverd.core.facts.reserved_names import MARKER_SLOT
 from failoverd.core.facts.watcher_report import RELEASED
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan
-from failoverd.core.state.results import STALE_EPOCH, DeadManArmed, DeadManDisarmed
+from failoverd.core.state.results import RELEASE_LATE, STALE_EPOCH, DeadManArmed, DeadManDisarmed
 from failoverd.effects import lease_session
 from failoverd.effects.attempt import Attempt, failure_text
 from failoverd.effects.context import EffectContext, host_clock_reading
@@ -115,7 +115,17 @@ async def disarm(effect: DisarmDeadMan, context: EffectContext) -> DeadManDisarm
     reason = FIRED if answer.field("verdict") == FIRED else ""
     if answer.exit_status == HostExit.STALE_EPOCH:
         reason = STALE_EPOCH
+    is_late = answer.timed_out or answer.exit_status == HostExit.EXPIRED
+    if is_late and not reason and _is_merely_slow(attempt):
+        reason = RELEASE_LATE
     raise attempt.not_done(failure_text(answer), reason)
+
+
+def _is_merely_slow(attempt: Attempt) -> bool:
+    """Return whether the host is known to be slow, and still answers or accepts connections."""
+    report = attempt.context.view.report(attempt.name)
+    is_up = report.heard or report.host_answers or report.fresh.code == UNANSWERED
+    return is_up and attempt.node.host.budget.is_slow(attempt.context.monotonic())
 
 
 async def _is_released_by_renewals(attempt: Attempt) -> bool:

@@ -19,10 +19,11 @@ from dataclasses import replace
 from failoverd.core.diagnosis.calibration import same_start
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.diagnosis.restored_primary import rewound_bytes
-from failoverd.core.facts.dead_man import Phase
+from failoverd.core.facts.dead_man import Arming, Phase
 from failoverd.core.failover.fence_proof import is_refuted
 from failoverd.core.failover.sync_setting import has_fallen_back, is_strict
 from failoverd.core.policy import Mode
+from failoverd.core.reconcile.dead_man import MAX_DISARM_ATTEMPTS
 from failoverd.core.reconcile.logical_slots import has_failover_slots
 from failoverd.core.reporting.change_table import UNWORDED, ChangeTable, LogLevel, StepFacts
 from failoverd.core.reporting.event_sentences import event_message
@@ -74,10 +75,25 @@ def reply(step: StepFacts) -> Messages:
     """Report the result or the progress of an action."""
     if not _is_reply(step):
         return
-    if _has_moved(step) and _is_failure_already_described(step.event, step.after):
+    if arming := _late_release(step):
+        if arming.failed == 1:
+            yield f"The dead-man switch on {arming.node} is not disarmed yet: that host is slow."
+    elif _has_moved(step) and _is_failure_already_described(step.event, step.after):
         yield UNWORDED
     else:
         yield event_message(as_judged(step.event, step.before), step.before)
+
+
+def _late_release(step: StepFacts) -> Arming | None:
+    """Return the switch that a slow host has yet to disarm, unless that has taken too long."""
+    match step.event, step.after.dead_man:
+        case (
+            events.Replied(result=results.EffectFailed(results.RELEASE_LATE)),
+            Arming(phase=Phase.DISARMING) as arming,
+        ) if arming.failed < MAX_DISARM_ATTEMPTS:
+            return arming
+        case _:
+            return None
 
 
 def as_judged(event: events.Event, before: Machine) -> events.Event:

@@ -288,6 +288,9 @@ DEAD_MAN_VOID = "dead_man_void"
 Waiting longer would not change that.
 """
 
+RELEASE_LATE = "release_late"
+"""Failure code: a host that is up has not disarmed the dead-man switch yet, because it is slow."""
+
 REPLAYING = "replaying"
 """Failure code: the server is not ready yet, but its WAL replay is making progress."""
 
