@@ -241,6 +241,8 @@ class DeadManRenewal:
             return
         if arming.lease and (self._is_sql_merely_slow(node) or self._is_ssh_too_slow(node)):
             return
+        if arming.lease and self._would_delay_arming(arming, node):
+            return
         answer = None if self._reading(node) else await self._call(node, "dead_man_status", {})
         reading = self._reading(node)
         if reading is not None:
@@ -278,6 +280,12 @@ class DeadManRenewal:
         is_open = self._session is not None and self._session[1].is_delivered
         budget, now = node.host.budget, clock.monotonic()
         return (is_open or budget.is_slow(now)) and budget.was_late(Lane.LEASE, now)
+
+    def _would_delay_arming(self, arming: Arming, node: Node) -> bool:
+        """Return whether a slow host is starting its watcher, which SQL renews once it runs."""
+        is_open = self._session is not None and self._session[1].is_delivered
+        is_slow = node.host.budget.is_slow(clock.monotonic())
+        return arming.phase is Phase.ASKED and is_open and is_slow
 
     async def _hold_through_witnesses(self, arming: Arming, _: Node) -> None:
         if self._held_at == math.inf:

@@ -339,3 +339,23 @@ def test_renewals_resume_at_once_when_a_failover_is_abandoned(renewer):
     renewer.run(fencing_cluster(), 3.7)
     assert len(renewer.sql.renewals) == 1
     assert renewer.last_stamp > BEGAN + 3.25
+
+
+@pytest.mark.parametrize(
+    ("phase", "is_slow", "has_session", "uses_ssh"),
+    [
+        (Phase.ASKED, True, True, False),
+        (Phase.ASKED, True, False, True),
+        (Phase.ASKED, False, True, True),
+        (Phase.ARMED, True, True, True),
+    ],
+)
+def test_slow_host_is_spared_renewals_over_ssh_while_it_arms(
+    renewer, phase, is_slow, has_session, uses_ssh
+):
+    renewer.sql.shown, renewer.sql.silent_after_s = "", math.inf if has_session else 0
+    if is_slow:
+        renewer.ssh.budget.note_lagging_server(BEGAN)
+    renewer.run(leased_cluster(), phase=phase)
+    # The first one is sent before the session is open.
+    assert (len(renewer.ssh.renewals) > 1) == uses_ssh
