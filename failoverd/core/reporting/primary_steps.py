@@ -90,7 +90,8 @@ def _repair_shared_fault(plan: StepPlan) -> StepPlan | None:
         detail = f"Look for {WHAT_HOLDS_BACK_VACUUM}."
         step = NextStep(Action.REPAIR_SERVER, summary, primary, detail=detail)
         return plan.then("the cluster has run out of transaction IDs", step)
-    if is_login_error_replicated(PrimaryView(machine.view, machine.memory, plan.policy)):
+    view = PrimaryView(machine.view, machine.memory, plan.policy)
+    if is_login_error_replicated(view) and not view.primary.logins_wait:  # A lock has its own step.
         summary = f"Repair failoverd's login on {primary}. Check its role's settings and triggers."
         detail = error_detail(machine.primary_report.fresh.detail)
         step = NextStep(Action.REPAIR_SERVER, summary, primary, detail=detail)

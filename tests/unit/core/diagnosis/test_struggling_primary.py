@@ -190,3 +190,11 @@ def test_lock_on_a_standby_brings_the_login_to_the_primary_forward_once():
 
     assert [logs_in(streaming()) for _ in range(2)] == [True, False]
     assert [logs_in(refusing_logins(streaming())) for _ in range(3)] == [True, False, False]
+
+
+def test_step_for_a_lock_that_the_standby_has_replayed_still_ends_the_lock():
+    daemon, primary = watching(), refusing_logins(well(lock_wait=VACUUM))
+    for _ in range(4):
+        daemon.sees(primary, refusing_logins(streaming()))
+    (step,) = way_out(daemon.machine, daemon.now, daemon.policy).steps
+    assert step.command == "kill -INT 7"
