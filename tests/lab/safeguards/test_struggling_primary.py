@@ -109,6 +109,29 @@ def test_lock_on_pg_authid_fails_over_no_primary_that_commits(lab, has_session):
     assert cluster.failovers_begun() == 0
 
 
+@pytest.mark.campaign
+def test_each_network_cut_during_a_lock_adds_one_login_at_most(lab):
+    cluster = QuickCluster.build(lab, synchronous=False, rate=20)
+    pg1 = cluster.pg1
+
+    def logins_of_daemon():
+        titles = our_sessions(pg1)
+        return sum(f" {cluster.monitor.address}(" in t and t.endswith("waiting") for t in titles)
+
+    in_background(pg1, ["begin", "lock pg_authid", "select pg_sleep(900)"])
+    cluster.wait_until(lambda: logins_of_daemon() == 2, 30, "two logins wait")
+    for cuts in (1, 2):
+        lab.drop(cluster.monitor, pg1, port=5432)
+        time.sleep(6)
+        lab.heal()
+        time.sleep(12)
+        assert logins_of_daemon() == 2 + cuts, our_sessions(pg1)
+    (holder,) = (p for p in pg1.processes("postgres") if p.command.strip().endswith("] SELECT"))
+    os.kill(holder.outer_pid, signal.SIGINT)
+    cluster.wait_until(lambda: cluster.status()["diagnosis"] == "healthy", 10, "logins work")
+    assert cluster.failovers_begun() == 0
+
+
 @contextlib.contextmanager
 def throttled(server, cores):
     server.limit_cpu(cores)
