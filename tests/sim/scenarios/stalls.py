@@ -32,6 +32,10 @@ def stall_scenarios(plan: Callable[..., Plan]) -> Iterator[tuple[str, Plan]]:
     yield "stall: the disk hangs, with the keeper", replaced(hang, policy=strict)
     yield "stall: every process waits for the disk", replaced(replace(hang, kind="disk stalls"))
     yield "stall: the disk is full", replaced(replace(hang, kind="disk full"))
+    yield (
+        "stall: the disk hangs, and SSH is broken",
+        replaced(hang, replace(hang, kind="ssh broken"), within_s=35.0),
+    )
     for lasts_s in (20.5, 22.0, 24.0, 26.0):
         yield f"stall: the disk returns after {lasts_s} s", run(replace(hang, lasts=lasts_s))
     yield "stall: a snapshot freezes the disk", harmless(replace(hang, lasts=16.0))

@@ -12,6 +12,7 @@ from failoverd.transport.budget import Lane
 from failoverd.transport.error_outcomes import Failure
 from failoverd.transport.host import Host
 from failoverd.transport.pace import RECOVERY_ANSWERS, REMEMBERED_S, Pace
+from tests.support.waiting import until
 
 
 def paced(*delays_s):
@@ -98,6 +99,16 @@ async def test_probes_wait_for_the_one_that_timed_out_instead_of_starting_anothe
     host.may_end.set()
     assert (await host.call_in_turn("status", {}, timeout_s=5, lane=Lane.STATUS)).done
     assert host.budget.pace.timeout_s(0.02) > 0.02
+
+
+async def test_lane_stays_taken_until_the_host_has_killed_a_call_that_used_up_its_time(monkeypatch):
+    monkeypatch.setattr("failoverd.transport.host.LATE_S", 0.01)
+    monkeypatch.setattr("failoverd.transport.host.KILLED_WITHIN_S", 3600)
+    host = HeldHost()
+    await probe(host)
+    await until(lambda: host.running == 0, "the call is given up")
+    await probe(host)
+    assert host.started == 1
 
 
 async def test_probe_that_a_lost_host_never_got_is_ended():
