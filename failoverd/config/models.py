@@ -196,7 +196,7 @@ class Failover(Section):
     max_commit_stall: Annotated[Duration, at_least(10, "is too short", "10s")] | None = None
     """How long applications may be unable to commit, for any cause, before a standby takes over.
 
-    It overrides `on_half_hung`, `on_unwritable` and `recovery_limit` (docs/detection.md).
+    It applies whatever `on_half_hung` and `on_unwritable` say (docs/detection.md).
     """
     restart: bool = True
     """Restart crashed servers where that cannot create a second primary (docs/restarts.md)."""

@@ -159,7 +159,8 @@ def _time_before_dead_man_s(attempt: Attempt) -> float | None:
 
 
 async def _try_rung_in_time(rung: AnyRung, effect: Fence, attempt: Attempt) -> FenceProof:
-    if isinstance(rung, Stop) and effect.is_forced and rung is not attempt.node.rungs[-1]:
+    is_last = rung is attempt.node.rungs[-1]
+    if isinstance(rung, Stop) and not is_last and _may_stop_hang(effect, attempt):
         return await _stop_unless_hung(effect, attempt)
     is_slow = isinstance(rung, (Agent, OwnCommand))
     try:
@@ -176,10 +177,19 @@ SLOW_DISK_STOP_S = 2.0
 """That limit if the disk is known to hang or crawl, and the next method leaves the host running."""
 
 
+def _may_stop_hang(effect: Fence, attempt: Attempt) -> bool:
+    """Return whether the primary is stalled, or has died after its commits began to hang."""
+    context = attempt.context
+    had_hung = context.view.report(attempt.name).write.outcome is Outcome.TIMED_OUT
+    is_prompt = not context.slowness_allowance_s(attempt.name)
+    return effect.is_forced or (effect.mode is StopMode.DEAD_ONLY and had_hung and is_prompt)
+
+
 async def _stop_unless_hung(effect: Fence, attempt: Attempt) -> FenceProof:
     """Try `stop`, which writes to a disk that may hang."""
     context, arming = attempt.context, attempt.context.arming
-    has_switch = arming is not None and arming.can_prove
+    witnesses = arming.standbys if arming is not None and arming.can_prove else ()
+    has_switch = bool(witnesses) and all(context.view.report(n).is_standby for n in witnesses)
     has_power = any(isinstance(rung, (Agent, OwnCommand)) for rung in attempt.node.rungs)
     has_other_method = has_switch or (has_power and not effect.keep_power_on)
     is_futile = has_switch and not has_power and _is_disk_slow(context.view.report(attempt.name))
@@ -189,6 +199,8 @@ async def _stop_unless_hung(effect: Fence, attempt: Attempt) -> FenceProof:
         async with asyncio.timeout(limit_s if has_other_method else None):
             return await stop(effect, attempt)
     except TimeoutError:
+        # Otherwise the next method would hand a host that responds back to this one.
+        attempt.runs.answered.add((attempt.name, "stop"))
         raise NoProof("the node's host did not stop it in time") from None
 
 

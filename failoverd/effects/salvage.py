@@ -56,6 +56,9 @@ The suggestion is the estimated duration of the WAL copy multiplied by this fact
 STALLED_DISK_S = 1.5
 """How long a stalled primary's host may take to show that its WAL can still be read."""
 
+SLOWEST_READ_BYTES_S = 8 << 20
+"""The rate by which that time grows if the standby is known to lack WAL."""
+
 FORK_POLL_S = 0.1
 FORK_STALL_S = 10.0
 """How long a standby's replay may stand still before the fork. It is woken at every poll."""
@@ -184,10 +187,12 @@ class _WalCopy:
 
     async def _read_unless_hung(self) -> WalOnDisk:
         """Read the source's WAL once, without the extra time that a slow host otherwise gets."""
-        name = self._source.name
+        name, written = self._source.name, self._context.memory.primary_lsn or self._position
+        limit_s = STALLED_DISK_S + max(0, written - self._position) / SLOWEST_READ_BYTES_S
+        limit_s = min(limit_s, self._left_s)
         try:
-            async with asyncio.timeout(STALLED_DISK_S + self._context.distance_allowance_s(name)):
-                return await self._read(self._source, self._position, STALLED_DISK_S)
+            async with asyncio.timeout(limit_s + self._context.distance_allowance_s(name)):
+                return await self._read(self._source, self._position, limit_s)
         except TimeoutError:
             raise _CopyFailed(f"The WAL of {name} could not be read in time") from None
         except _CopyFailed as failed:

@@ -20,6 +20,7 @@ from failoverd.core.facts.values import Instant, Now, TargetName
 from failoverd.core.failover.preconditions import cooldown_remaining_s
 from failoverd.core.failover.preview import FailoverPreview, preview_failover
 from failoverd.core.failover.resuming import resume_warning
+from failoverd.core.failover.stalled_primary import time_to_failover_s
 from failoverd.core.failover.switchover import drill_obstacles, obstacles
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.checks import failing
@@ -382,7 +383,8 @@ def _diagnosis_detail(machine: Machine, now: Now, policy: Policy) -> str:
     if isinstance(state, Suspect) and state.diagnosis in limits.keys() & {machine.diagnosis}:
         key, limit_s = limits[state.diagnosis]
         lasted = f" for {now.monotonic - state.since:.0f} s"
-        if state.diagnosis is not Diagnosis.BUSY or is_shutting_down or _refuses(machine):
+        applies = state.diagnosis is not Diagnosis.BUSY or is_shutting_down or _refuses(machine)
+        if applies and time_to_failover_s(machine, policy) is None:
             lasted += f" (detection.{key} is {limit_s:.0f} s)"
     return f"{primary_message(machine).strip()}{lasted}".strip()
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 
+from failoverd.core.diagnosis.calibration import same_start
 from failoverd.core.diagnosis.diagnosis import (
     PrimaryView,
     blind,
@@ -16,6 +17,7 @@ from failoverd.core.diagnosis.diagnosis import (
     hung,
     misconfigured,
     nothing_runs,
+    recovering,
     unreachable,
     waits_without_receiver,
 )
@@ -141,9 +143,20 @@ def _is_excused(view: PrimaryView) -> bool:
         or misconfigured(view)
         or is_login_error_replicated(view)
         or primary.is_shutting_down
+        or _is_starting(view)
         or nothing_runs(view) is not None
         or (is_silent and (hung(view) or unreachable(view)))
     )
+
+
+def _is_starting(view: PrimaryView) -> bool:
+    """Return whether a new postmaster is recovering. Its start was chosen over a failover."""
+    facts, server = view.primary.host.facts, view.primary.last_server
+    if not recovering(view):
+        return False
+    if facts is None or server is None:
+        return True
+    return not same_start(server.postmaster_started, facts.postmaster_started)
 
 
 def _works(view: PrimaryView, now: Instant) -> bool:

@@ -137,6 +137,12 @@ class CommitStall:
     def lasted_s(self) -> float:
         return self.seen_at - self.since
 
+    @property
+    def has_relapsed(self) -> bool:
+        """Whether the primary has worked during the stall, and then failed again."""
+        working_s = 0.0 if self.works_since is None else self.seen_at - self.works_since
+        return self.worked_s > working_s + 0.001
+
 
 @dataclass(frozen=True, slots=True)
 class Outage:

@@ -45,10 +45,14 @@ def with_stall_terms(incident: Incident, machine: Machine, policy: Policy) -> In
 
 
 def is_still_stalled(incident: Incident, machine: Machine, policy: Policy) -> bool:
-    """Return whether the stall behind an automatic failover goes on, despite a stray success."""
+    """Return whether the stall behind an automatic failover goes on, despite a stray success.
+
+    The first success is taken for a recovery. A later one is not, because the stall has resumed.
+    """
     stall, limit_s = machine.memory.commit_stall, policy.max_commit_stall_s
-    is_for_stall = incident.is_automatic and incident.is_forced
-    return is_for_stall and stall is not None and limit_s is not None and stall.lasted_s >= limit_s
+    if stall is None or limit_s is None or not (incident.is_automatic and incident.is_forced):
+        return False
+    return stall.has_relapsed and stall.lasted_s >= limit_s and has_fit_standby(stall)
 
 
 def time_to_failover_s(machine: Machine, policy: Policy) -> float | None:

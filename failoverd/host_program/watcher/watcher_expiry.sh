@@ -43,9 +43,12 @@ kill_known_primary() {
 	kill -KILL $CHILDREN 2>/dev/null || :
 }
 
-# Only a primary has a WAL writer, or a startup process without a signal file.
+# Only a primary has a WAL writer. A crash recovery ends as a primary too, even if a guard was
+# written after it had begun.
 find_primary_process() {
-	find_titled walwriter || { [ ! -e "$DATA/standby.signal" ] && [ ! -e "$DATA/recovery.signal" ] && find_titled startup; }
+	! find_titled walwriter || return 0
+	[ ! -e "$DATA/recovery.signal" ] || return 1
+	{ [ ! -e "$DATA/standby.signal" ] || [ -e "$DATA/failoverd.guard" ] || [ -L "$DATA/failoverd.guard" ]; } && find_titled startup
 }
 
 # find_titled NAME: find such a process of the server with builtins, and set STATE and PARENT. Any
@@ -60,9 +63,15 @@ find_titled() {
 	return 1
 }
 
-has_title() {
+# The name comes first, because another program's working directory may be on a hung mount.
+is_server_process() {
+	{ read -r name <"$1/comm"; } 2>/dev/null || return 1
 	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
-	[ "$1/cwd" -ef "$DATA" ] || return 1
+	case $name in postgres | postmaster) [ "$1/cwd" -ef "$DATA" ] ;; *) return 1 ;; esac
+}
+
+has_title() {
+	is_server_process "$1" || return 1
 	title=''
 	{ read -r title <"$1/cmdline"; } 2>/dev/null
 	case $title in "postgres: $2"* | "postgres: "*": $2"*) read_stat "$1" ;; *) return 1 ;; esac
@@ -111,7 +120,8 @@ may_accept_writes() {
 	read_guard
 	# A node that was made a standby by hand may be promoted later.
 	[ "$GUARD" != foreign ] || ! titles_match -q '^postgres: (.*: )?startup' || in_background forget_lease
-	[ "$GUARD" = none ] && [ ! -e "$DATA/recovery.signal" ] || return 1
+	# A server that started before the guard has not seen it.
+	{ [ "$GUARD" = none ] || { [ "$GUARD" = ours ] && ! started_after_guard; }; } && [ ! -e "$DATA/recovery.signal" ] || return 1
 	case $PID_FILE_PID in -*) return 1 ;; esac # a single-user backend, which has no clients
 	! is_finishing_shutdown
 }
@@ -134,9 +144,7 @@ scan_without_forking() {
 	PROCESSES=''
 	set +f
 	for process in /proc/[0-9]*; do
-		# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
-		{ [ "$process/cwd" -ef "$DATA" ] && read -r name <"$process/comm"; } 2>/dev/null || continue
-		case $name in postgres | postmaster) ! read_stat "$process" || add_process "$process" ;; esac
+		! { is_server_process "$process" && read_stat "$process"; } || add_process "$process"
 	done
 	set -f
 }

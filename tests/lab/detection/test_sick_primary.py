@@ -103,6 +103,22 @@ def test_primary_that_cannot_open_its_files_is_replaced(lab):
     cluster.assert_never_two_primaries()
 
 
+def test_recovery_on_a_crawling_disk_loses_nothing_of_what_the_standby_lacks(lab):
+    cluster = InstalledCluster.build(lab, kind=DebianServer.on("ext4"))
+    pg1, pg2 = cluster.servers
+    lab.network.limit_rate(pg1, pg2, "4mbit")
+    pg1.sql("create table bulk as select 1 from generate_series(1, 1700000)", timeout_s=90)
+    time.sleep(2)  # failoverd sees the lag.
+    with KINDS["disk"].inject(cluster, pg1, "data", CRAWLS):
+        with KINDS["process"].inject(cluster, pg1, "clients", GONE):
+            lab.network.remove_rate_limit(pg1)
+        cluster.wait_until(cluster.promotions, 70, "the standby is promoted")
+        assert not pg1.postmaster
+    cluster.wait_for_writes(20)
+    cluster.assert_nothing_lost()
+    cluster.assert_never_two_primaries()
+
+
 def test_freeze_for_a_snapshot_causes_no_failover(lab):
     cluster = InstalledCluster.build(lab)
     with KINDS["disk"].inject(cluster, cluster.primary, "both", HANGS):

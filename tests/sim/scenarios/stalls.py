@@ -36,6 +36,10 @@ def stall_scenarios(plan: Callable[..., Plan]) -> Iterator[tuple[str, Plan]]:
         "stall: the disk hangs, and SSH is broken",
         replaced(hang, replace(hang, kind="ssh broken"), within_s=35.0),
     )
+    yield (
+        "stall: the disk hangs, and then the server crashes",
+        replaced(hang, Fault(AT + 18.0, "crash", "writer", 60.0)),
+    )
     for lasts_s in (20.5, 22.0, 24.0, 26.0):
         yield f"stall: the disk returns after {lasts_s} s", run(replace(hang, lasts=lasts_s))
     yield "stall: a snapshot freezes the disk", harmless(replace(hang, lasts=16.0))

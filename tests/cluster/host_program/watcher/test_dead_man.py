@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -165,6 +166,28 @@ async def test_lease_that_is_ended_early_ignores_earlier_grants(gated, standby):
     gated.send_event(f"vouched {name} {sent} pg2 0")
     gated.wait_for_beat(uptime_cs() + 50)
     assert (gated.watcher().phase, markers(standby)) == ("expired", [name])
+
+
+def _titled(server, word):
+    for pid in postgres.processes(server):
+        with contextlib.suppress(OSError):
+            if word in Path(f"/proc/{pid}/cmdline").read_text():
+                return pid
+    return None
+
+
+@pytest.mark.long
+async def test_expiry_stops_a_crash_recovery_that_began_before_the_guard(gated, standby):
+    server = gated.server
+    postgres.sql(server, "create table to_replay as select generate_series(1, 2000000);")
+    name = (await gated.arm(standby, ttl="3000")).field("arming")
+    os.kill(_titled(server, "background writer"), signal.SIGKILL)
+    wait_until(lambda: "redo starts" in server.log.read_text(), "the recovery begins")
+    os.kill(_titled(server, "startup"), signal.SIGSTOP)
+    assert (await gated.host.act("guard")).done
+    assert (await host_client(standby).act("freeze")).done
+    assert (await gated.host.act("dead_man_expire", arming=name, sent=str(uptime_cs()))).done
+    gated.wait_until_down()
 
 
 @pytest.mark.long

@@ -76,6 +76,16 @@ def on_disk(**facts):
     return report
 
 
+def recovering(**facts):
+    def report(name, at):
+        running = healthy()(name, at)
+        host = replace(running.host, facts=replace(running.host.facts, **facts))
+        starting = says(Outcome.STARTING_UP)(name, at)
+        return replace(starting, host=host, last_server=running.server)
+
+    return report
+
+
 def after(seconds, primary, *standbys, daemon=None):
     daemon = daemon or watching(RULE)
     for _ in range(seconds):
@@ -92,7 +102,7 @@ def after(seconds, primary, *standbys, daemon=None):
         pytest.param(failing(outcome=Outcome.FAILING), replaying(0, 40), id="inserts fail"),
         pytest.param(failing("fresh", Outcome.REJECTED, "P9999"), streaming(), id="unknown error"),
         pytest.param(failing("fresh", Outcome.FAILING), replaying(1), id="only our own commits"),
-        pytest.param(says(Outcome.STARTING_UP), cut_off(), id="crash recovery"),
+        pytest.param(recovering(), cut_off(), id="a backend has crashed"),
         pytest.param(failing(), replaying(30, wal_bytes=0), id="old commits are replayed"),
         pytest.param(failing("fresh"), streaming(reach=Outcome.TIMED_OUT), id="nobody logs in"),
         pytest.param(
@@ -127,6 +137,7 @@ def test_primary_is_replaced_at_the_limit_and_not_before(primary, standby):
         pytest.param(failing(), on_disk(free_bytes=1 << 20), id="full standby"),
         pytest.param(failing(), on_disk(has_disk_fault=True), id="stalled standby"),
         pytest.param(failing(), replaying(30), id="own load"),
+        pytest.param(recovering(postmaster_started="7"), cut_off(), id="restart"),
         pytest.param(says(Outcome.MISCONFIGURED), streaming(), id="our login"),
         pytest.param(
             failing("fresh", Outcome.FAILING, "58P01"),
@@ -212,12 +223,28 @@ def test_countdown_is_shown_unless_the_failover_would_be_a_repeat(ago_s, is_anno
     assert ("pg2 will be promoted" in text) is is_announced
 
 
-def test_fence_is_repeated_in_the_moment_when_a_flapping_link_is_up():
-    daemon = after(LIMIT_S + 2, failing())
+@pytest.mark.parametrize(
+    ("has_flapped", "standby", "is_fenced"),
+    [
+        (True, streaming(), True),
+        (False, streaming(), False),
+        (True, on_disk(has_disk_fault=True), False),
+    ],
+    ids=["flapping", "first success", "unfit standby"],
+)
+def test_fence_is_repeated_while_a_flapping_link_is_up(has_flapped, standby, is_fenced):
+    daemon = after(2 * has_flapped, healthy(), daemon=after(7, failing()))
+    after(LIMIT_S, failing(), daemon=daemon)
     daemon.answered(Fence, EffectFailed("no_proof", Evidence("the host did not respond")))
     assert isinstance(daemon.state, Blocked)
-    daemon.sees(healthy(), streaming())
-    assert isinstance(daemon.state, Fencing)
+    assert isinstance(daemon.sees(healthy(), standby).state, Fencing) is is_fenced
+
+
+def test_recovery_limit_still_applies_within_a_day_of_a_stall():
+    daemon = watching(replace(RULE, recovery_limit_s=40))
+    daemon.machine = replace(daemon.machine, stall_failover_at=daemon.now.wall - 7200)
+    assert not after(40, recovering(), cut_off(), daemon=daemon).machine.in_procedure
+    assert after(45, recovering(), cut_off(), daemon=daemon).machine.in_procedure
 
 
 def test_blocked_failover_ends_once_the_primary_works_steadily():
