@@ -34,6 +34,7 @@ from failoverd.probe.host import (
     reach_node,
 )
 from failoverd.probe.server import SqlProbe, SqlRound
+from failoverd.probe.tablespaces import TablespaceProbe
 from failoverd.probe.timeline_history import HistoryProbe
 from failoverd.transport.addresses import NodeAddresses
 from failoverd.transport.budget import Lane
@@ -184,6 +185,7 @@ class NodeProbe:
         self._late_answer_at = address.budget.late_answer_at
         self._sql = SqlProbe(address, monotonic, on_death)
         self._history = HistoryProbe(host, arguments)
+        self._tablespaces = TablespaceProbe(host, arguments, monotonic)
         self._round = 0
         self._started = ("", "")
         """The server's start time as reported by SQL, and as recorded in postmaster.pid."""
@@ -262,6 +264,9 @@ class NodeProbe:
             result = await self._query_on_host(result, facts, attention.timeout_s)
         if result.server is not None:
             self._last_server = result.server
+        self._tablespaces.update(
+            result, self._last_write, do_writes_abort=self._sql.do_writes_abort
+        )
         if result.write.outcome is not Outcome.NOT_TRIED:
             self._last_write = result.write
         if host is not None:
@@ -275,7 +280,7 @@ class NodeProbe:
             fresh=result.fresh,
             server=result.server,
             last_server=self._last_server,
-            write=self._last_write,
+            write=self._tablespaces.failure or self._last_write,
             host=self._last_host,
             reach_primary=reached,
             cause=cause,
@@ -500,13 +505,14 @@ class NodeProbe:
         return result, host, reached.result()
 
     async def _probe_sql(self, attention: Attention) -> SqlRound:
+        may_write = self._tablespaces.failure is None
         return await self._sql.round(
             attention.timeout_s,
-            write_check=attention.write_check,
+            write_check=may_write and attention.write_check,
             fresh_due=attention.fresh or attention.in_doubt,
             is_primary=attention.is_primary,
             is_routine=not (attention.in_doubt or attention.is_wal_needed or attention.is_stalled),
-            may_write=attention.may_write,
+            may_write=may_write and attention.may_write,
         )
 
     async def _probe_host(
@@ -570,6 +576,7 @@ class NodeProbe:
         answer = await inspect()
         if answer.done and self._budget.pace.is_lagging(self._monotonic()):
             self._host.budget.confirm_last_probe()
+        self._tablespaces.note_inspection(answer)
         self._safeguards_stamp = answer.field("safeguards") or self._safeguards_stamp
         if not attention.in_doubt:
             self._inspected_at, self._is_inspection_due = began, False
@@ -656,6 +663,7 @@ class NodeProbe:
             probe.cancel()
             await asyncio.wait({probe})
         await self._history.close()
+        self._tablespaces.close()
         self._routine_probe = self._overdue_probe = None
         if not is_reload or self._sql.last_fresh.ok:
             await self._sql.close()

@@ -213,6 +213,8 @@ class SqlRound:
     fresh: Look
     write: Look
     server: ServerFacts | None
+    have_commits_stopped: bool = False
+    """Whether this round tested a write because the applications' commits had stopped."""
 
 
 _Connected = tuple[Look, SqlSession | None]
@@ -341,7 +343,7 @@ class SqlProbe:
             raise
         finally:
             self._connecting = self._ends_at = None
-        write, earlier_fresh = NOT_TRIED, self._last_fresh
+        write, earlier_fresh, is_early = NOT_TRIED, self._last_fresh, False
         try:
             if connected is not None:
                 held, server = await self._use_connection(
@@ -359,7 +361,7 @@ class SqlProbe:
         if server is not None and server.may_skip_wait and is_trial_due and self._works(write):
             server = await self._after_trial_commits(server, timeout_s)
         self._end_if_shutdown_waits(server)
-        return SqlRound(held, self._last_fresh, write, server)
+        return SqlRound(held, self._last_fresh, write, server, is_early)
 
     async def _use_connection(
         self,
@@ -452,6 +454,10 @@ class SqlProbe:
         if self._new_session is not None:
             self._new_session.terminate()
         self._new_session = None
+
+    @property
+    def do_writes_abort(self) -> bool:
+        return self._activity.do_writes_abort
 
     def _have_commits_stopped(self) -> bool:
         now = self._monotonic()

@@ -103,21 +103,31 @@ say_free_space() {
 	done
 }
 
-# Try a synced write to the data and WAL disks, one at a time however long it hangs. Backups and
+# Try a synced write to each disk of the server, one at a time however long it hangs. Backups and
 # pg_rewind skip a file with this prefix.
 say_disk_fault() {
 	disk_test=$(test_disks | timeout -k 1 2 cat &)
 	[ "$disk_test" = passed ] || say disk_fault yes
+	[ -n "$disk_test" ] || say disk_hangs yes
+}
+
+verb_test_disks() {
+	find_data_dir
+	say_disk_fault
+	finish 0 tested ""
 }
 
 # This may hang for long, so it must keep none of the call's descriptors open.
 test_disks() {
 	exec </dev/null 2>/dev/null 3<&- 4>&- 5>&- 6>&- 7<"$DATA/global" 8<&- 9<&-
 	lock_within 1 7 || return
-	for test_file in "$DATA/pgsql_tmp.failoverd" "$DATA/pg_wal/pgsql_tmp.failoverd"; do
+	set +f
+	for directory in "$DATA" "$DATA/pg_wal" "$DATA"/pg_tblspc/[0-9]*; do
+		case $directory in *'[0-9]*') continue ;; esac
+		test_file=$directory/pgsql_tmp.failoverd
 		dd if=/dev/zero of="$test_file" bs=8192 count=1 conv=fsync
 		written=$?
-		rm -f "$test_file" && [ "$written" = 0 ] || return
+		rm -f "$test_file" && [ "$written" = 0 ] || { echo failed && return; }
 	done
 	echo passed
 }
