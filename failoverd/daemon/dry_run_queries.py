@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.values import NodeName
 from failoverd.daemon.readiness_situation import must_wait
@@ -31,7 +33,13 @@ async def inventory_now(supervisor: Supervisor) -> Inventory | None:
     node = supervisor.nodes.get(report.name)
     if node is None or report.server is None or not report.host.look.ok:
         return None
-    answer = await inspect_databases(node.host, node.arguments, INVENTORY_S)
+    if machine.memory.is_stalled:
+        return None
+    try:
+        async with asyncio.timeout(INVENTORY_S + 1):  # The call may first wait for its turn.
+            answer = await inspect_databases(node.host, node.arguments, INVENTORY_S)
+    except TimeoutError:
+        return None
     return None if answer.timed_out else parse_inventory(answer.fields)
 
 
@@ -41,6 +49,8 @@ async def wal_consumers(supervisor: Supervisor) -> tuple[Consumer, ...]:
     primary = machine.memory.primary
     if primary is None or primary not in supervisor.nodes or not machine.primary_report.writable:
         return ()
+    if machine.memory.is_stalled:
+        return ()  # Its stop waits for no client.
     attempt = Attempt(supervisor.effect_context(), primary, "")
     return await find_consumers(attempt, supervisor.policy.timeout_s)
 

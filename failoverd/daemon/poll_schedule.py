@@ -171,7 +171,9 @@ class PollSchedule:
             self._is_host_due(name, now, machine, routine_s) and self._budget.may_look(now)
         )
         write_every_s = self._pace.interval_s(policy.write_check_interval_s, now)
-        if in_doubt or is_stalled_primary or report.write.outcome is Outcome.TIMED_OUT:
+        may_relapse = machine.memory.commit_stall is not None and not report.is_slow
+        is_hanging = report.write.outcome is Outcome.TIMED_OUT
+        if in_doubt or is_stalled_primary or may_relapse or is_hanging:
             write_every_s = 0.0
         write = policy.write_check and is_primary and soon - self._wrote_at >= write_every_s
         fresh_every_s = self._pace.interval_s(policy.fresh_interval_s, now)

@@ -220,7 +220,9 @@ def _figures(head: IncidentSummary, records: TimedEntries) -> Iterator[str]:
     began = head["suspected"][:19].replace("T", " ")
     is_over = head["outcome"] != UNDER_WAY and not is_still_split(records)
     ended = f"ended {head['duration_s']:.1f} s later" if is_over else "has not ended"
-    was_noticed = records[0][1].to_state is StateName.SUSPECT
+    first = records[0][1]
+    was_known = first.from_state in (StateName.BLOCKED, StateName.PAUSED)
+    was_noticed = first.to_state is StateName.SUSPECT and not was_known
     if head["outcome"] in (PROMOTED_BY_HAND, UPGRADED):
         yield f"- Recorded {head['ended'][:19].replace('T', ' ')} UTC"
     else:

@@ -61,10 +61,14 @@ def track_commit_stall(view: PrimaryView) -> CommitStall | None:
     """Return the current stall, given the latest probes of any node."""
     stall, primary, policy = view.memory.commit_stall, view.primary, view.policy
     has_failed = not (primary.held.ok and primary.fresh.ok) or has_write_failed(primary, policy)
-    if (stall is None and not has_failed) or _is_excused(view):
+    if stall is None and not has_failed:
+        return None
+    # Once the stall is certain, a veto has to last like a success. One probe may show it by chance.
+    is_excused = _is_excused(view)
+    if is_excused and not view.memory.is_stalled:
         return None
     now = max(report.began_at for report in view.view.nodes.values())
-    works = not has_failed or _works(view, now)
+    works = is_excused or not has_failed or _works(view, now)
     if stall is None:
         if works:
             return None
@@ -72,13 +76,22 @@ def track_commit_stall(view: PrimaryView) -> CommitStall | None:
     elif now - stall.seen_at > max(LONGEST_GAP_S, 3 * (policy.interval_s + policy.timeout_s)):
         return None if works else CommitStall(now, now)
     now = max(now, stall.seen_at)
-    worked_s = stall.worked_s + (now - stall.seen_at if works else 0.0)
+    # While the next test hangs, the last success says nothing about the present.
+    is_overdue = now - primary.began_at > policy.interval_s + policy.timeout_s / 2
+    is_credited = works and (has_failed or primary.is_slow or not is_overdue)
+    worked_s = stall.worked_s + (now - stall.seen_at if is_credited else 0.0)
     works_since = (stall.works_since or stall.seen_at) if works else None
+    if stall.works_for_others and not works and not primary.is_slow:
+        # The last commits of a burst have shown in the polls for a while after its end.
+        worked_s = max(0.0, worked_s - policy.interval_s)
+    has_relapsed = stall.has_relapsed or (stall.works_since is not None and not works)
+    steady_s = STEADY_S + (policy.interval_s + policy.timeout_s if has_failed else 0.0)
     if works_since is not None and (
-        now - works_since >= STEADY_S or 2 * worked_s > now - stall.since
+        now - works_since >= steady_s or 2 * worked_s > now - stall.since
     ):
         return None
-    stall = CommitStall(stall.since, now, worked_s, works_since, stall.unfit_at)
+    stall = CommitStall(stall.since, now, worked_s, works_since, stall.unfit_at, has_relapsed)
+    stall = replace(stall, works_for_others=works and has_failed)
     unfit = unfit_standbys(view.view, view.memory, policy)
     if unfit and all(report.name in unfit for report in view.standbys if report.is_standby):
         stall = replace(stall, unfit_at=now)
@@ -132,14 +145,15 @@ def _is_excused(view: PrimaryView) -> bool:
     """Return whether the fault would follow a failover, is ours, or has a rule of its own."""
     primary, server = view.primary, view.primary.server
     is_full = primary.fresh.outcome is Outcome.TOO_MANY_CONNECTIONS
+    is_held_up = is_full or waits_without_receiver(primary)
     is_silent = primary.began_at - (view.memory.last_alive_at or 0.0) >= LOST_AFTER_S
     return (
         is_out_of_transaction_ids(primary)
         or primary.logins_wait
         or primary.held.code == LOCK_NOT_AVAILABLE
         or (server is not None and (server.read_only or server.in_recovery))
-        or (is_full and not has_write_failed(primary, view.policy))
-        or waits_without_receiver(primary)
+        # The test write waits for no standby.
+        or (is_held_up and not has_write_failed(primary, view.policy))
         or misconfigured(view)
         or is_login_error_replicated(view)
         or primary.is_shutting_down

@@ -143,7 +143,10 @@ def misconfigured(view: PrimaryView) -> bool:
 
 def stalled(view: PrimaryView) -> bool:
     stall = view.memory.commit_stall
-    if stall is None or not stall.is_due or hung(view) or unreachable(view):
+    if stall is None or not stall.is_due:
+        return False
+    # The failover for a silent primary is cancelled by its next answer, as on a flapping link.
+    if not stall.has_relapsed and (hung(view) or unreachable(view)):
         return False
     # A stall may be refused its failover, which must not lift the older limit.
     return not (recovering(view) and stall.lasted_s > view.policy.recovery_limit_s)

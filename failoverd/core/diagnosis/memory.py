@@ -130,18 +130,16 @@ class CommitStall:
     works_since: Instant | None = None
     unfit_at: Instant | None = None
     """When every standby was last seen to be full or stalled too."""
+    has_relapsed: bool = False
+    """Whether the primary has worked during the period, and then failed again."""
+    works_for_others: bool = False
+    """Whether the primary counts as working, although our own test has failed."""
     is_due: bool = False
     """Whether the stall calls for a failover now."""
 
     @property
     def lasted_s(self) -> float:
         return self.seen_at - self.since
-
-    @property
-    def has_relapsed(self) -> bool:
-        """Whether the primary has worked during the stall, and then failed again."""
-        working_s = 0.0 if self.works_since is None else self.seen_at - self.works_since
-        return self.worked_s > working_s + 0.001
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from failoverd.core.diagnosis.diagnosis import (
     waits_without_receiver,
     was_stopped_by_switch,
 )
-from failoverd.core.diagnosis.memory import Memory, Outage
+from failoverd.core.diagnosis.memory import CommitStall, Memory, Outage
 from failoverd.core.facts.cluster import NodeReport
 from failoverd.core.facts.values import Instant
 from failoverd.core.policy import Policy
@@ -31,7 +31,14 @@ _OUT_OF_SIGHT = frozenset({Diagnosis.BLIND, Diagnosis.PARTITIONED})
 def accepts_no_writes(diagnosis: Diagnosis | None, memory: Memory) -> bool:
     """Return whether the primary is seen to be down, or to shut down with no application left."""
     is_drained = diagnosis is Diagnosis.BUSY and memory.drained_since is not None
-    return diagnosis in CANNOT_WRITE or is_drained
+    return diagnosis in CANNOT_WRITE or is_drained or is_stall_in_disguise(diagnosis, memory)
+
+
+def is_stall_in_disguise(diagnosis: Diagnosis | None, memory: Memory) -> bool:
+    """Return whether a primary seems merely busy or cut off, although it is known not to commit."""
+    stall = memory.commit_stall
+    is_failing = memory.is_stalled and stall is not None and stall.works_since is None
+    return is_failing and diagnosis in (Diagnosis.BUSY, Diagnosis.PARTITIONED, Diagnosis.HALF_HUNG)
 
 
 def is_gap(earlier: Instant | None, later: Instant | None, policy: Policy) -> bool:
@@ -60,10 +67,8 @@ def track_outage(
         outage = known or Outage(before.primary_lsn_at)
         return _out_of_sight(outage, primary, policy) if diagnosis in _OUT_OF_SIGHT else outage
     outage = _while_failing(before, memory, primary, diagnosis, policy)
-    if diagnosis is Diagnosis.STALLED and memory.commit_stall is not None:
-        # Stray successes have not ended the outage.
-        began = memory.commit_stall.since - policy.interval_s
-        outage = replace(outage, last_worked=Instant(min(outage.last_worked or began, began)))
+    if memory.is_stalled and memory.commit_stall is not None and diagnosis not in GONE:
+        outage = _since_stall_began(outage, memory.commit_stall, policy)
     is_unreachable = diagnosis is Diagnosis.UNREACHABLE
     if known is None or known.failed_by is None or known.was_unseen:
         return replace(outage, is_only_unreachable=is_unreachable)
@@ -72,6 +77,17 @@ def track_outage(
         has_gap = outage.has_gap or was_stopped_by_switch(primary, diagnosis)
         return replace(outage, is_only_unreachable=False, down_by=primary.began_at, has_gap=has_gap)
     return replace(outage, is_only_unreachable=known.is_only_unreachable, down_by=known.down_by)
+
+
+def _since_stall_began(outage: Outage, stall: CommitStall, policy: Policy) -> Outage:
+    """Extend the outage to the start of the stall, which stray successes have not ended."""
+    began = stall.since - policy.interval_s
+    outage = replace(outage, last_worked=Instant(min(outage.last_worked or began, began)))
+    if stall.has_relapsed or outage.failed_by is None:
+        return outage
+    return replace(
+        outage, failed_by=Instant(min(outage.failed_by, stall.since + policy.threshold_s))
+    )
 
 
 def after_releasing_commits(memory: Memory) -> Memory:

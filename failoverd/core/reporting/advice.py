@@ -110,7 +110,10 @@ def _why_not_automatic(condition: FailsOver, machine: Machine, policy: Policy) -
         FailsOver.BY_UNWRITABLE_POLICY: ("on_unwritable", policy.on_unwritable),
     }
     key, choice = keys.get(condition, ("", Choice.FAILOVER))
-    return f"failover.{key} is wait" if choice is Choice.WAIT else ""
+    if choice is not Choice.WAIT:
+        return ""
+    lacks_rule = key != "on_clean_stop" and policy.max_commit_stall_s is None
+    return "failover.max_commit_stall is not set" if lacks_rule else f"failover.{key} is wait"
 
 
 def way_back(machine: Machine, node: NodeName, policy: Policy) -> str:

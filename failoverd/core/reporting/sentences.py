@@ -16,6 +16,7 @@ from failoverd.core.diagnosis.diagnosis import (
     was_stopped_by_switch,
 )
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
+from failoverd.core.diagnosis.outage import is_stall_in_disguise
 from failoverd.core.diagnosis.replay import backlog_sentence
 from failoverd.core.facts.cluster import Look
 from failoverd.core.facts.loss_statement import stated_bytes
@@ -159,6 +160,8 @@ def _diagnosis_message(primary: str, diagnosis: Diagnosis, machine: Machine) -> 
         stopped = f"{primary} is down"  # A backup's control file looks like that of a crash.
     if stopped:
         return Message(f"{stopped}.")
+    if is_stall_in_disguise(diagnosis, machine.memory):
+        diagnosis = Diagnosis.STALLED
     return Message(f"{describe(primary, diagnosis)}.", cause=primary_error(machine))
 
 

@@ -146,7 +146,8 @@ class StepPlan:
         silent = Look(Outcome.TIMED_OUT, report.began_at, report.began_at)
         facts, is_failing = report.host.facts, report.fresh.outcome is Outcome.FAILING
         incident = self.machine.incident
-        is_forced = self.machine.memory.is_stalled or (incident is not None and incident.is_forced)
+        is_ordered = incident is not None and (incident.is_forced or not incident.is_automatic)
+        is_forced = self.machine.memory.is_stalled or is_ordered
         is_wanted_off = is_failing or (is_forced and node == self.primary)
         if not (report.heard or is_wanted_off or (facts and facts.processes)):
             return plan

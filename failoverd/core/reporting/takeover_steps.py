@@ -221,7 +221,7 @@ def _automatic(plan: StepPlan) -> Takeover | None:
     if isinstance(plan.machine.state, Blocked) and not plan.obstacle:
         # The reason for the block no longer holds, so it must not be shown as the obstacle.
         plan = replace(plan, obstacle="the failover is about to be retried")
-    risk = _risk(plan, election)
+    risk = f"{_risk(plan, election)} {_fence_risk(plan)}".strip()
     return plan.with_risk(risk and f"{election.candidate} then takes over. {risk}"), election
 
 
@@ -254,6 +254,7 @@ def _by_order(plan: StepPlan) -> Takeover | None:
         command = replace(order, to=election.candidate) if plan.steps else order
         if election.candidate is not None and plan.accepts(command):
             risk = _risk(plan, election, overrules=bool(command.overrule_synchronous))
+            risk = f"{risk} {_fence_risk(plan)}".strip()
             summary = f"Promote {election.candidate}."
             is_lossy = command.overrule_synchronous or command.accept_loss_bytes is not None
             if is_lossy and not plan.machine.primary_report.host.look.ok:
@@ -343,6 +344,18 @@ def _missing_standbys(plan: StepPlan, election: Election, *, overrules: bool) ->
 def _last_received(machine: Machine, node: NodeName) -> Lsn:
     server = machine.view.report(node).last_server
     return (server and server.received_lsn) or Lsn(0)
+
+
+def _fence_risk(plan: StepPlan) -> str:
+    """Warn if the only fence needs a disk that may hang."""
+    machine = plan.machine
+    has_other_fence = _can_switch_prove(machine) or plan.policy.fences_without_host
+    is_hanging = machine.memory.is_stalled and not machine.primary_report.write.ok
+    if has_other_fence or not is_hanging:
+        return ""
+    return (
+        f"If the disk of {plan.primary} hangs, you must also power its host off and confirm that."
+    )
 
 
 def _risk(plan: StepPlan, election: Election, *, overrules: bool = False) -> str:

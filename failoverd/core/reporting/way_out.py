@@ -289,6 +289,8 @@ def _repair_access(plan: StepPlan) -> StepPlan | None:
     machine, primary, report = plan.machine, plan.primary, plan.machine.primary_report
     if machine.is_held or machine.promotion_requested or machine.memory.is_stalled:
         return None
+    if _has_order_failed(machine) and machine.diagnosis is Diagnosis.MISCONFIGURED:
+        return None
     if is_displaced(machine):
         if not why_real_primary_may_run(machine, plan.policy):
             return None
@@ -312,6 +314,13 @@ def _repair_access(plan: StepPlan) -> StepPlan | None:
         is_replaced = (takeover := best_takeover(plan)) is not None and not takeover.steps
         return None if is_replaced else repair_ssh(plan, primary)
     return None
+
+
+def _has_order_failed(machine: Machine) -> bool:
+    """Return whether an operator wants the primary replaced, and its fence has failed."""
+    state, incident = machine.state, machine.incident
+    is_ordered = incident is not None and not incident.is_automatic
+    return is_ordered and isinstance(state, Blocked) and has_fence_failed(state)
 
 
 def _acting(plan: StepPlan) -> StepPlan:

@@ -38,6 +38,12 @@ def seconds_until_standby_writes(cluster, began):
     return cluster.wait_until(first_commit, 50, "the standby takes over").at - began
 
 
+def gap_between_primaries_s(cluster):
+    commits = cluster.ledger.commits
+    last = max(commit.at for commit in commits if commit.node == "pg1")
+    return min(commit.at for commit in commits if commit.node == "pg2") - last
+
+
 @pytest.mark.parametrize("has_keeper", [False, True], ids=["asynchronous", "keeper"])
 @pytest.mark.parametrize(
     ("kind", "name", "way"),
@@ -95,11 +101,7 @@ def test_primary_that_cannot_open_its_files_is_replaced(lab):
     assert cluster.status()["diagnosis"] != "misconfigured"
 
     seconds_until_standby_writes(cluster, began)
-    last, first = (
-        pick(c.at for c in cluster.ledger.commits if c.node == node)
-        for pick, node in ((max, "pg1"), (min, "pg2"))
-    )
-    assert first - last <= BACK_WITHIN_S
+    assert gap_between_primaries_s(cluster) <= BACK_WITHIN_S
     cluster.assert_never_two_primaries()
 
 
@@ -116,6 +118,35 @@ def test_recovery_on_a_crawling_disk_loses_nothing_of_what_the_standby_lacks(lab
         assert not pg1.postmaster
     cluster.wait_for_writes(20)
     cluster.assert_nothing_lost()
+    cluster.assert_never_two_primaries()
+
+
+@pytest.mark.parametrize("way", [HANGS, GONE])
+def test_primary_whose_tablespace_takes_no_writes_is_replaced(lab, way):
+    cluster = InstalledCluster.build(lab, kind=DebianServer.on("ext4"))
+    pg1 = cluster.primary
+    for server in cluster.servers:
+        server.run(["install", "-d", "-o", "postgres", "-m", "700", "/srv/tablespace"])
+    pg1.sql("create tablespace other location '/srv/tablespace'")
+    pg1.sql("alter table ledger set tablespace other")
+    time.sleep(12)  # The next inspection of the host finds the tablespace.
+    with KINDS["disk"].inject(cluster, pg1, "system", way):
+        seconds_until_standby_writes(cluster, time.time())
+    assert gap_between_primaries_s(cluster) <= BACK_WITHIN_S
+    cluster.assert_never_two_primaries()
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "down_s", "up_s"), [("disk", "data", 3.5, 0.4), ("link", "all+both", 2.5, 0.7)]
+)
+def test_stray_successes_do_not_keep_a_primary(lab, kind, name, down_s, up_s):
+    cluster = InstalledCluster.build(lab)
+    pg1, began = cluster.primary, time.time()
+    while cluster.ledger.commits[-1].node == "pg1":
+        assert time.time() - began <= BACK_WITHIN_S
+        with KINDS[kind].inject(cluster, pg1, name, HANGS):
+            time.sleep(down_s)
+        time.sleep(up_s)
     cluster.assert_never_two_primaries()
 
 
@@ -157,6 +188,7 @@ def test_operator_can_replace_a_primary_whose_disk_hangs_without_the_rule(lab):
     with cluster.primary.data_disk.frozen():
         cluster.assert_holds(lambda: cluster.status()["dead_man"]["armed"], 24, "it stays armed")
         assert cluster.status()["next_steps"][0]["command"] == "failoverd failover"
+        cluster.monitor.failoverd("failover", "--dry-run")
         cluster.monitor.failoverd("failover", "--yes", timeout_s=60)
         cluster.wait_for_writes(10)
     cluster.assert_never_two_primaries()

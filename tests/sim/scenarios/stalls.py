@@ -48,6 +48,10 @@ def stall_scenarios(plan: Callable[..., Plan]) -> Iterator[tuple[str, Plan]]:
         "stall: the disk works for a moment",
         replaced(replace(hang, lasts=9.0), replace(hang, at=AT + 10.5)),
     )
+    for down_s, up_s in ((3.5, 0.4), (6.0, 0.5), (7.0, 2.0)):
+        starts = (AT + 0.6 + number * (down_s + up_s) for number in range(8))
+        stutter = (replace(hang, at=at, whom=NAMES[0], lasts=down_s) for at in starts)
+        yield f"stall: the disk works for {up_s} s in {down_s + up_s} s", replaced(*stutter)
     yield (
         "stall: shared storage hangs",
         harmless(replace(hang, lasts=40.0), Fault(AT, "disk hangs", "a standby", 39.0)),

@@ -103,6 +103,7 @@ def after(seconds, primary, *standbys, daemon=None):
         pytest.param(failing("fresh", Outcome.REJECTED, "P9999"), streaming(), id="unknown error"),
         pytest.param(failing("fresh", Outcome.FAILING), replaying(1), id="only our own commits"),
         pytest.param(recovering(), cut_off(), id="a backend has crashed"),
+        pytest.param(failing(sync_waiters=1), streaming(), id="the WAL sender hangs too"),
         pytest.param(failing(), replaying(30, wal_bytes=0), id="old commits are replayed"),
         pytest.param(failing("fresh"), streaming(reach=Outcome.TIMED_OUT), id="nobody logs in"),
         pytest.param(
@@ -133,7 +134,11 @@ def test_primary_is_replaced_at_the_limit_and_not_before(primary, standby):
         ),
         pytest.param(failing(read_only=True), streaming(), id="read-only"),
         pytest.param(failing("fresh", Outcome.TOO_MANY_CONNECTIONS), streaming(), id="connections"),
-        pytest.param(failing(sync="pg3", sync_waiters=3), streaming(), id="synchronous standby"),
+        pytest.param(
+            failing("fresh", Outcome.FAILING, sync="pg3", sync_waiters=3),
+            streaming(),
+            id="synchronous standby",
+        ),
         pytest.param(failing(), on_disk(free_bytes=1 << 20), id="full standby"),
         pytest.param(failing(), on_disk(has_disk_fault=True), id="stalled standby"),
         pytest.param(failing(), replaying(30), id="own load"),
@@ -238,6 +243,23 @@ def test_fence_is_repeated_while_a_flapping_link_is_up(has_flapped, standby, is_
     daemon.answered(Fence, EffectFailed("no_proof", Evidence("the host did not respond")))
     assert isinstance(daemon.state, Blocked)
     assert isinstance(daemon.sees(healthy(), standby).state, Fencing) is is_fenced
+
+
+def test_failed_fence_of_a_primary_that_refuses_our_login_leads_to_the_confirmation():
+    daemon = after(5, says(Outcome.MISCONFIGURED)).told(OperatorFailover(Trigger.COMMAND, "me"))
+    daemon.answered(Fence, EffectFailed("no_proof", Evidence("the host did not respond")))
+    assert "confirm-fenced" in way_out(daemon.machine, daemon.now, daemon.policy).command
+
+
+def test_steps_warn_that_a_hung_disk_needs_a_power_off_without_the_switch():
+    daemon = after(10, failing(), daemon=watching(PAIR))
+    (step,) = way_out(daemon.machine, daemon.now, daemon.policy).steps
+    assert "power its host off" in step.risk
+
+
+def test_veto_that_one_probe_shows_does_not_restart_the_clock():
+    daemon = after(1, failing("fresh", Outcome.TOO_MANY_CONNECTIONS), daemon=after(12, failing()))
+    assert after(10, failing(), daemon=daemon).machine.in_procedure
 
 
 def test_recovery_limit_still_applies_within_a_day_of_a_stall():
