@@ -165,8 +165,12 @@ def _lacks_privilege(error: asyncpg.PostgresError, *, connecting: bool) -> bool:
     source_file = getattr(error, "server_source_filename", None)
     if source_file is None:
         return not connecting and "Read-only file system" not in str(error)
-    return source_file in _CHECKS_RIGHTS
+    source_function = getattr(error, "server_source_function", None)
+    return source_file in _CHECKS_RIGHTS and source_function not in _OPENS_DATABASE
 
+
+_OPENS_DATABASE = frozenset({"InitPostgres", "ValidatePgVersion"})
+"""The functions of those files that open the database's directory during a login."""
 
 _CHECKS_RIGHTS = frozenset({
     "postinit.c", "miscinit.c", "aclchk.c", "acl.c", "guc.c", "guc_funcs.c", "variable.c",

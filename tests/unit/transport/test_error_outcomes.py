@@ -69,6 +69,8 @@ def test_file_permission_error_is_distinguished_from_missing_privilege():
     assert sql_outcome(server_error("42501"), connecting=True)[0] is Outcome.FAILING
     no_connect = server_error("42501", 'permission denied for database "postgres"', F="postinit.c")
     assert sql_outcome(no_connect, connecting=True)[0] is Outcome.MISCONFIGURED
+    no_directory = server_error("42501", "Permission denied", F="postinit.c", R="InitPostgres")
+    assert sql_outcome(no_directory, connecting=True)[0] is Outcome.FAILING
     in_french = server_error("42501", "n'a pas pu ouvrir le fichier", F="md.c")
     assert sql_outcome(in_french, connecting=False)[0] is Outcome.FAILING
     assert sql_outcome(server_error("42501"), connecting=False)[0] is Outcome.MISCONFIGURED
