@@ -229,7 +229,7 @@ soak-once: .venv/ready ## run each soak action once (about three minutes)
 .PHONY: bench-scale-once bench-once
 
 PAGE ?= docs/performance.md
-BENCHMARKS := failover routes sites slots switchover restart salvage keeper add health idle throttled scale production reboot storms unattended
+BENCHMARKS := failover stalls routes sites slots switchover restart salvage keeper add health idle throttled scale production reboot storms unattended
 
 bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark at a time (root; about four hours on a quiet machine)
 	$(MAKE) --keep-going --jobs 1 $(BENCHMARKS:%=bench-%)
@@ -239,6 +239,7 @@ bench-%: .venv/ready
 	$(BIN)/python -m bench.$* --trials $(or $(TRIALS),5) --write $(PAGE)
 
 bench-failover: ## measure the write outage per fault, against Patroni; updates docs/performance.md (root)
+bench-stalls: ## measure the outage when the primary's disk or link is sick; resumable; updates docs/performance.md (root)
 bench-reboot: ## measure only the reboot of the primary's host, against a switchover and Patroni; resumable; updates docs/performance.md (root; 12 GB of memory)
 bench-production: ## outages and rejoins of a large, busy cluster, against Patroni; resumable; updates docs/performance.md (root; 12 GB of memory)
 bench-add: ## time `failoverd add` against a plain pg_basebackup; updates docs/performance.md (root)

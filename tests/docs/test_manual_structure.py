@@ -82,4 +82,6 @@ def test_readme_repeats_the_measured_outages():
     assert re.findall(r"\| ([\d.]+) s (?=\|)", readme) == [
         f"{crash:.1f}", f"{figures('crash', routes)[2]:.1f}", f"{reboot:.1f}", f"{hang:.1f}",
         f"{lost_host:.0f}", f"{figures('lost host', routes)[2]:.0f}",
+        f"{figures('its data disk hangs')[1]:.0f}",
+        f"{figures('half of its packets are lost')[1]:.0f}",
     ]  # fmt: skip
