@@ -127,7 +127,7 @@ test_disks() {
 		test_file=$directory/pgsql_tmp.failoverd
 		dd if=/dev/zero of="$test_file" bs=8192 count=1 conv=fsync
 		written=$?
-		rm -f "$test_file" && [ "$written" = 0 ] || { echo failed && return; }
+		{ rm -f "$test_file" && [ "$written" = 0 ]; } || { echo failed && return; }
 	done
 	echo passed
 }
