@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 import secrets
@@ -31,8 +32,9 @@ def lock_state_directory(directory: Path) -> int:
         raise StateDirectoryInUse(
             f"{directory} is in use by another failoverd, process {holder}"
         ) from error
-    os.ftruncate(descriptor, 0)
-    os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
+    # The PID serves only that message. Overwriting the file's block needs no space on a full disk.
+    with contextlib.suppress(OSError):
+        os.pwrite(descriptor, f"{os.getpid():<15}\n".encode(), 0)
     return descriptor
 
 
