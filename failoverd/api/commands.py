@@ -266,7 +266,15 @@ def _accepted_loss(body: dict[str, Any]) -> int | None:
 
 def _pause(by: str, body: dict[str, Any]) -> Command:
     seconds = _seconds(body)
-    return events.OperatorPause(by, None if seconds is None else WallTime(clock.wall() + seconds))
+    until = None if seconds is None else WallTime(clock.wall() + seconds)
+    return events.OperatorPause(by, until, _reason(body))
+
+
+def _reason(body: dict[str, Any]) -> str:
+    reason = body.get("reason", "")
+    if not isinstance(reason, str):
+        raise ValueError("reason: expected a string")  # noqa: TRY004
+    return reason
 
 
 MAINTENANCE_S = 3600.0
@@ -275,11 +283,9 @@ MAINTENANCE_S = 3600.0
 
 def _maintenance(by: str, body: dict[str, Any]) -> Command:
     """Parse a maintenance command. Without a node, it pauses or resumes the whole cluster."""
-    on, reason, seconds = body.get("on"), body.get("reason", ""), _seconds(body) or MAINTENANCE_S
+    on, reason, seconds = body.get("on"), _reason(body), _seconds(body) or MAINTENANCE_S
     if not isinstance(on, bool):
         raise ValueError("on: expected true or false")  # noqa: TRY004
-    if not isinstance(reason, str):
-        raise ValueError("reason: expected a string")  # noqa: TRY004
     until = WallTime(clock.wall() + seconds) if on else None
     if body.get("node") is not None:
         return events.OperatorMaintains(by, _node(body), until, reason)

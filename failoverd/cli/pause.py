@@ -30,10 +30,11 @@ def not_paused(status: Status) -> str:
 
 @click.command()
 @click.option("--for", "duration", help="Resume automatically after this time, such as 30min.")
+@click.option("--reason", default="", help="Reason to show in the status and the log.")
 @follows(VERIFY_S)
 @report_option
 @click.pass_obj
-def pause(obj: Context, duration: str | None) -> None:
+def pause(obj: Context, duration: str | None, reason: str) -> None:
     """Suspend failovers until `resume` or for a set time. A running failover finishes first.
 
     With --for, the time counts from now, even if failovers are already paused.
@@ -44,7 +45,9 @@ def pause(obj: Context, duration: str | None) -> None:
         is_same = is_paused and duration is None and not status["hold"]
         return f"failoverd is already paused by {status['paused_by']}" if is_same else ""
 
-    body = {} if duration is None else {"for_s": duration_s(duration)}
+    body: dict[str, object] = {"reason": reason} if reason else {}
+    if duration is not None:
+        body["for_s"] = duration_s(duration)
     obj.act("pause", body, why_needless=already_paused)
     now = verify_pause(obj)
     if now["state"] != "paused":
