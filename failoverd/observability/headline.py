@@ -32,10 +32,13 @@ def headline(
         has_room = len(" ".join([*first, sentence]).split()) <= FIRST_LINE_WORDS
         # Nothing may distract from the obstacle.
         fits = has_room and not (left_over or status.get("obstacle") or sentence == hang)
+        fits = fits or (has_room and sentence in pauses and bool(status.get("hold")))
         if fits or sentence not in pauses:  # The details already describe a pause.
             (first if fits else left_over).append(sentence)
     details = dict.fromkeys(line for p in verdict["problems"] for line in p["detail"].split("\n"))
-    last = "" if has_open_incident(status) else _last_failover(status, now, is_balanced=is_balanced)
+    is_down_again = bool(status.get("write_outage")) and status["diagnosis"] != WELL
+    is_misleading = is_down_again or has_open_incident(status)
+    last = "" if is_misleading else _last_failover(status, now, is_balanced=is_balanced)
     # A problem is named before the advice about it.
     lines = filter(None, (" ".join(left_over), *details, last, _cooldown(status)))
     return (" ".join(first), _forecast(status)), list(lines)

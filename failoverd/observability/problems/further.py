@@ -147,6 +147,22 @@ def guarantee_problems(facts: VerdictFacts) -> Iterator[Problem]:
         yield Problem(Kind.KEEPER, Level.DEGRADED, sentence, "set_aside")
 
 
+@row(Scope.ALWAYS, planned.never)
+def asynchronous_commits(facts: VerdictFacts) -> Iterator[Problem]:
+    """Yield asynchronous commits in the states in which the previous row is not consulted."""
+    machine = facts.machine
+    is_said = any(problem.kind in (Kind.ASYNCHRONOUS, Kind.RELAXED) for problem in facts.known)
+    if is_said or machine.relaxed is not None or not machine.primary_report.writable:
+        return
+    server = machine.primary_report.server
+    is_unset = server is not None and parse_setting(server.synchronous_standby_names) is None
+    if is_unset and (sentence := _guarantee_gap(machine, facts.policy)):
+        primary = machine.memory.primary
+        loss = f"Returning to a standby's data loses the commits that {primary} acknowledges now."
+        detail = loss if machine.is_held else ""
+        yield Problem(Kind.ASYNCHRONOUS, Level.DEGRADED, sentence, detail=detail)
+
+
 def _guarantee_gap(machine: Machine, policy: Policy) -> str:
     """Say how the primary falls short of `synchronous: managed` or `strict`, or return ""."""
     server, guarantee = machine.primary_report.server, machine.memory.promise
@@ -162,8 +178,9 @@ def _guarantee_gap(machine: Machine, policy: Policy) -> str:
         return f"Commits wait for only {required.count} of {wanted} standbys."
     if has_fallen_back(machine, policy, server.synchronous_standby_names):
         return "Commits do not wait for another site."
-    is_in_force = guarantee and guarantee.kept and not (guarantee.void or guarantee.impostor)
-    return "" if is_in_force else "Synchronous replication is not in force."
+    if guarantee and (guarantee.void or guarantee.impostor):
+        return "Synchronous replication is not in force."
+    return "" if guarantee and guarantee.kept else "Synchronous replication is not verified yet."
 
 
 @row(Scope.WHILE_PRIMARY_WORKS, planned.while_its_node_restarts)

@@ -40,6 +40,8 @@ from tests.support.failover_stages import NEW_PRIMARY, promoting
 from tests.support.health import checked
 from tests.support.reported import reported
 from tests.support.unattended import detached_standby, down_standby
+from failoverd.core.state import events
+from failoverd.core.state.hold import HoldPurpose
 
 MB = 1 << 20
 MANAGED = replace(PAIR, synchronous_managed=True)
@@ -179,13 +181,23 @@ def test_managed_commits_that_became_asynchronous_are_not_well():
     assert "Commits are asynchronous." in verdict(cluster.sees(healthy(), streaming()))
 
 
+def test_asynchronous_commits_are_named_during_a_restore():
+    cluster, synchronous = pair(MANAGED), healthy(sync="pg2", senders=(sender(PG2, "sync"),))
+    cluster.sees(synchronous, streaming()).sees(synchronous, streaming())
+    cluster.told(events.OperatorHolds("ann", PG1, HoldPurpose.RESTORE))
+    assert "asynchronous" not in verdict(cluster.sees(synchronous, streaming()))
+    line = verdict(cluster.sees(healthy(), streaming()))
+    assert "The restore of pg1 is in progress" in line
+    assert "Commits are asynchronous." in line
+
+
 def test_new_managed_setting_is_not_well_until_the_standby_has_the_earlier_commits():
     def synchronous(flushed):
         return healthy(sync="pg2", senders=(sender(PG2, "sync", flushed),))
 
     cluster = pair(MANAGED).sees(healthy(), streaming())
     cluster.sees(synchronous(HERE - 4096), streaming(4096))
-    assert "Synchronous replication is not in force." in verdict(cluster)
+    assert "Synchronous replication is not verified yet." in verdict(cluster)
     cluster.sees(synchronous(HERE), streaming()).sees(synchronous(HERE), streaming())
     assert "All is well" in verdict(cluster)
 
