@@ -18,7 +18,7 @@ _UNREACHABLE = re.compile(
 )
 _BUSY = re.compile(
     "max_wal_senders|too many (clients|connections)|connection slots are reserved"
-    "|the database system is shutting down"
+    "|the database system is "
 )
 _PREFIX = re.compile(r"^(psql: )?(error: )?(connection to server .*? failed: )?(FATAL: +)?")
 

@@ -33,7 +33,7 @@ class LoginOutcome(enum.StrEnum):
     UNREACHABLE = "unreachable"
     OTHER_CLUSTER = "other_cluster"
     BUSY = "busy"
-    """The server was shutting down, or had no free connection or WAL sender for the test login."""
+    """The server was starting or stopping, or had no free connection or WAL sender."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -274,7 +274,8 @@ class Logins:
                 )
             raise SetupError(
                 f"cannot log in to {target}: {reason}\n"
-                f"`failoverd setup` uses your SSH configuration. Test it with: ssh {target}"
+                f"This command uses your SSH configuration. Test it with: ssh {target}"
+                + _agent_hint()
             )
         self._connections.append((target, options))
         shell = Shell(target, ("ssh", *options, "--", target))
@@ -309,3 +310,13 @@ class Logins:
             subprocess.run(command, capture_output=True, check=False)
 
         in_parallel(close, self._connections)
+
+
+def _agent_hint() -> str:
+    """Return a line on forwarding an SSH agent if the user has neither one nor a key, or ""."""
+    if os.environ.get("SSH_AUTH_SOCK") or any(Path("~/.ssh").expanduser().glob("id_*")):
+        return ""
+    return (
+        "\nNo SSH agent is set. To use yours, log in to this host with `ssh -A`, and run"
+        " failoverd with `sudo --preserve-env=SSH_AUTH_SOCK`."
+    )
