@@ -214,8 +214,8 @@ async def _take_over_archive(attempt: Attempt, segments: list[str]) -> tuple[str
         " ..." if len(missing) > MAX_LISTED_FILES else ""
     )
     note = (
-        f"{len(missing)} WAL files are MISSING from the archive: take a new base backup, because"
-        f" the old primary keeps them only until it rejoins ({named})"
+        f"{len(missing)} WAL files are MISSING from the archive ({named}): take a new base backup,"
+        " or archive them from the old primary, whose rejoin saves them in a directory that it logs"
     )
     return _record_gap(attempt, Reach.FAILED, note), retention
 

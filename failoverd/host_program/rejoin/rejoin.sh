@@ -8,7 +8,7 @@
 #   spoiled    a rewind started but did not finish, so only a full copy can repair the data
 #   rewound    a rewind finished; it must not run again before the server has streamed
 #   saved/     the node's own configuration, certificates and logs, kept here during a rewind
-#   wal-EPOCH  the WAL after the fork that only this node had, saved before it was overwritten
+#   wal-EPOCH  the WAL that only this node had, because it is from after the fork or was not archived
 #   copy, volumes, emptied, new/, old-EPOCH   the state of a full copy (copy.sh, copy_volumes.sh)
 #   progress, replay, stopped, cancel         the progress of the current step (progress.sh)
 #   log        the output of pg_rewind, pg_basebackup or the restore command
@@ -243,11 +243,13 @@ verb_rejoin_finish() {
 	[ -e "$DATA/standby.signal" ] || not_done not_finished "there is no standby.signal in $DATA"
 	[ "$(echo 'select pg_is_in_recovery()' | sql)" = t ] || not_done not_finished "the server is not in recovery"
 	[ -n "$PHASE" ] || [ ! -e "$DATA/failoverd.guard" ] || drop_slots_of_former_primary
+	[ -n "$PHASE" ] || [ "$(count_unarchived)" = 0 ] || { make_work && keep_unarchived_wal; } ||
+		not_done not_finished "its unarchived WAL could not be saved in $WORK"
 	give_up_archiving
 	remove_files "$DATA/failoverd.guard" || not_done not_finished "failoverd's marker file $DATA/failoverd.guard could not be removed"
 	restore_own_wal_command || not_done not_finished "the node's original restore_command could not be restored after the rejoin"
 	# A repeated call, after a lost reply, finds no state file. The kept data is still there to list.
-	[ -n "$PHASE" ] || each_entry "$WORK" list_if_kept
+	[ -n "$PHASE" ] || { KEPT='' && each_entry "$WORK" list_if_kept; }
 	say method "$METHOD" kept "$KEPT" copied_from "$COPY_FROM" note "$REJOIN_NOTE"
 	! load_volumes || remove_staging
 	# Remove files by name, because the directory may also hold data that an earlier rejoin has kept.

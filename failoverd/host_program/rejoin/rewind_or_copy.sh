@@ -38,6 +38,7 @@ verb_rejoin_run() {
 	[ ! -e "$WORK/cancel" ] || rejoin_failed "it was cancelled" cancel
 	REJOIN_UNTOUCHED=
 	[ ! -f "$DATA/PG_VERSION" ] || keep_guard
+	[ "$CONTENT" != cluster ] || keep_unarchived_wal || rejoin_failed "its unarchived WAL could not be saved in $WORK"
 	stop_what_runs
 	exec 9<&-
 	# Restore the node's own files if an earlier run stopped before its rewind began.
@@ -371,11 +372,16 @@ source_conninfo() { printf "%s passfile='%s'" "$FD_source_conninfo" "$(printf '%
 # called with a file and the directory to save it in. Call find_fork first.
 keep_its_wal() {
 	is_number "$WAL_SEGMENT" || return 1
-	kept_wal=$WORK/wal-$FD_epoch
-	mkdir -p "$kept_wal" || return 1
-	case "$KEPT, " in *"$kept_wal, "*) ;; *) KEPT=$KEPT${KEPT:+, }$kept_wal ;; esac
+	make_kept_wal || return 1
 	segment_name "$CONTROL_TIMELINE" "$((fork / WAL_SEGMENT))"
 	each_entry "$DATA/pg_wal" keep_segment "$@" && sync "$kept_wal" "$WORK"
+}
+
+# Create kept_wal, the directory for the WAL that only this node has.
+make_kept_wal() {
+	kept_wal=$WORK/wal-$FD_epoch
+	create_directory "$kept_wal" || return 1
+	case "$KEPT, " in *"$kept_wal, "*) ;; *) KEPT=$KEPT${KEPT:+, }$kept_wal ;; esac
 }
 
 # Save a WAL segment if it is from the fork onward. Later timelines are included, because a server

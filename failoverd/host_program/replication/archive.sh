@@ -58,3 +58,37 @@ give_up_archiving() {
 give_up_file() {
 	case $1 in *.ready) mv -f "$1" "${1%.ready}.done" 2>/dev/null || : ;; esac
 }
+
+# Save the WAL files that this node has not archived, unless its new primary is known to have them.
+# A standby removes them at its next restartpoint. A hard link would not do, because PostgreSQL
+# recycles a segment by overwriting it.
+keep_unarchived_wal() {
+	{ [ "$(count_unarchived)" != 0 ] && is_number "$WAL_SEGMENT"; } || return 0
+	find_fork
+	# Neither a recovery nor a rewind reads what precedes the last checkpoint before the fork.
+	needed_from=0
+	read_position "$CHECKPOINT_LSN"
+	if [ ! -e "$DATA/backup_label" ] && { [ -z "$FORK" ] || [ "$BYTES" -lt "$fork" ]; }; then
+		read_position "$(control_value "Latest checkpoint's REDO location")"
+		needed_from=$((BYTES / WAL_SEGMENT))
+	fi
+	each_entry "$DATA/pg_wal/archive_status" keep_if_unarchived
+}
+
+keep_if_unarchived() {
+	unarchived=${1##*/}
+	unarchived=${unarchived%.ready}
+	{ is_segment_name "$unarchived" && [ -f "$DATA/pg_wal/$unarchived" ]; } || return 0
+	number_segment "$unarchived"
+	if is_lsn "$FD_oldest_wal"; then
+		read_position "$FD_oldest_wal"
+		[ "$SEGMENT_NUMBER" -lt "$((BYTES / WAL_SEGMENT))" ] || return 0
+	fi
+	make_kept_wal || return 1
+	# Unarchived WAL may have filled the disk, so move what can be moved.
+	if [ "$SEGMENT_NUMBER" -lt "$needed_from" ]; then
+		move_into "$kept_wal" "$DATA/pg_wal/$unarchived"
+	else
+		cp -p "$DATA/pg_wal/$unarchived" "$kept_wal/$unarchived.new" && put_in_place "$kept_wal/$unarchived.new" "$kept_wal/$unarchived"
+	fi
+}

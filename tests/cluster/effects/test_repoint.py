@@ -274,9 +274,7 @@ async def test_new_primary_archives_pending_segments_and_reports_missing_ones(fa
     result = await perform(
         PreparePrimary(PG2, EPOCH, ()), effect_context(failed_over.pg2, failed_over.pg1)
     )
-    assert f"because the old primary keeps them only until it rejoins ({gone})" in (
-        result.evidence.sentence
-    )
+    assert f"MISSING from the archive ({gone})" in result.evidence.sentence
     assert {file.name for file in (new / "archive_status").glob(f"{present}.*")} == {
         f"{present}.ready"
     }
