@@ -12,7 +12,7 @@ from failoverd.setup.editing.config_edit import load_text
 from failoverd.setup.execution.plan_text import hosts_of
 from failoverd.setup.execution.session import DaemonLink, Session, open_session
 from failoverd.setup.health import balancer_text
-from failoverd.setup.hosts.findings import Found, Member
+from failoverd.setup.hosts.findings import Found
 from failoverd.setup.hosts.shell import SetupError, logged_in
 from failoverd.setup.install.apply import apply_changes, confirm_changes
 from failoverd.setup.install.changes import Changes, plan_changes
@@ -48,7 +48,7 @@ class _Outcome:
 def set_up(
     options: Options, confirm: Callable[[str], None], add: AddHost, daemon: DaemonLink
 ) -> int:
-    """Set up the cluster and return the exit status of `failoverd check`.
+    """Set up the cluster and return the exit status of `failoverd check`, or 1 for a skipped node.
 
     The callback `confirm` shows the plan and exits the program if the operator declines.
     Raises SetupError with a hint for the operator.
@@ -64,9 +64,11 @@ def set_up(
     _add_hosts(run, discovery.newcomers, add, outcome.checks)
     if options.to_print:
         return 0
-    return check_result(
+    status = check_result(
         run, outcome.managers, is_complete=outcome.is_complete, has_added=bool(discovery.newcomers)
     )
+    # A script must not take a run that has left out a whole node for a success.
+    return status or int(bool(discovery.servers and discovery.skipped_hosts))
 
 
 def _add_hosts(
@@ -137,19 +139,18 @@ def _set_up_servers(run: Run, discovery: Discovery) -> _Outcome:
     changes = plan_changes(run, choices)
     plan = confirm_changes(run, choices, changes)
     apply_changes(run, choices, changes, plan)
-    return _outcome_of(run, discovery.servers, choices, changes)
+    return _outcome_of(run, discovery, choices, changes)
 
 
-def _outcome_of(
-    run: Run, servers: Sequence[Member], choices: Choices, changes: Changes
-) -> _Outcome:
+def _outcome_of(run: Run, discovery: Discovery, choices: Choices, changes: Changes) -> _Outcome:
+    servers = discovery.servers
     had_responders = all(member.host.health_address for member in servers)
     checks = balancer_text.planned_checks(choices.safeguards.steps, choices.servers)
     only_observes = choices.draft.cluster.failover.mode is Mode.OBSERVE
     return _Outcome(
         checks=checks if run.options.has_balancer or not had_responders else {},
         managers=other_managers(servers) if only_observes else (),
-        is_complete=not changes.by_hand,
+        is_complete=not (changes.by_hand or discovery.skipped_hosts),
     )
 
 

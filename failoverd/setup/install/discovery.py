@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import shlex
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 import click
 
 from failoverd.config.models import Cluster
-from failoverd.core.state.jobs import KEPT_OUT
+from failoverd.observability.documents import NodeStatus
 from failoverd.setup.editing.config_edit import ConfigEdit
 from failoverd.setup.editing.missing_lines import CONFIG
 from failoverd.setup.execution.confirmed_plan import ConfirmedPlan
@@ -35,7 +36,7 @@ from failoverd.setup.install.reinstall import reinstall_safeguards
 from failoverd.setup.install.run import Run
 from failoverd.setup.planning.plan import MONITORING, REPLICATION
 from failoverd.setup.record.record import Unfinished
-from failoverd.text import listed
+from failoverd.text import listed, shell_word
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,24 +50,35 @@ class Discovery:
     imported: Sequence[ImportedNode]
     """The imported nodes, each with the SSH destination of its host."""
     skipped_hosts: Sequence[str] = ()
-    """The hosts whose server is down, if setup has therefore only reinstalled safeguards."""
+    """The hosts on which steps remain, because they or their servers are down."""
 
 
 class _Inspection:
     """Inspects hosts, and recognizes a host that is given under several names."""
 
-    def __init__(self, dialogue: Dialogue, logins: Logins, roles: Sequence[str]) -> None:
+    def __init__(
+        self, dialogue: Dialogue, logins: Logins, roles: Sequence[str], optional: Collection[str]
+    ) -> None:
+        """`optional` holds the SSH destinations at which a failed login is no error."""
+        self._optional = optional
+        self.failures: dict[str, str] = {}
         self._dialogue, self._logins, self._roles = dialogue, logins, roles
         self._by_target: dict[str, Found] = {}
         self._hosts: list[Found] = []
 
     def add(self, targets: Sequence[str]) -> list[Found]:
         """Inspect those SSH destinations that are new, and return all distinct hosts so far."""
-        new = [target for target in dict.fromkeys(targets) if target not in self._by_target]
+        tried = {*self._by_target, *self.failures}
+        new = [target for target in dict.fromkeys(targets) if target not in tried]
         if new:
             self._dialogue.say(f"Inspecting {listed(new)} ...")
         for target in new:
-            self._by_target[target] = self._inspect(target)
+            try:
+                self._by_target[target] = self._inspect(target)
+            except SetupError as error:
+                if target not in self._optional:
+                    raise
+                self.failures[target] = str(error).partition("\n")[0]
         return list(self._hosts)
 
     def at(self, address: str) -> Found:
@@ -99,18 +111,25 @@ def discover(run: Run, logins: Logins) -> Discovery:
         hosts = hosts if hosts or run.imported else list(configured.values())
     if not (hosts or run.imported):
         raise SetupError("name the hosts of your PostgreSQL servers: failoverd setup pg1 pg2")
-    inspection = _Inspection(run.dialogue, logins, [*roles, health_responder.ACCOUNT])
+    away = {} if run.imported else _nodes_away(run)
+    optional = {target: name for name, target in configured.items() if name in away}
+    inspection = _Inspection(run.dialogue, logins, [*roles, health_responder.ACCOUNT], optional)
     inspection.add(hosts)
     imported = [replace(node, host=inspection.at(node.host).target) for node in run.imported]
     hosts += [node.host for node in imported]
     while True:
         inspected = inspection.add(hosts)
-        to_add = _hosts_to_add(run, inspected) if not imported else []
+        to_add = _hosts_to_add(run, inspected, away) if not imported else []
         known = [host for host in inspected if host not in to_add]
         skipped = _reinstall_while_down(run, existing.cluster, known) if existing else []
-        if skipped or not known:
-            return Discovery((), to_add, imported, skipped)
-        _refuse_while_kept_stopped(run, known)
+        if skipped:
+            return Discovery((), to_add, imported, [*skipped, *inspection.failures])
+        reasons = {optional[target]: f"its inspection failed: {why}" for target, why in inspection.failures.items()}
+        stopped = _stopped_nodes(run, known, away)
+        reasons |= dict.fromkeys(stopped, "its server is not running")
+        known = [host for host in known if host not in stopped.values()]
+        if not known:
+            return _with_skipped(run, Discovery((), to_add, imported), reasons, away)
         chosen = choose_servers(known, options.data_dir, options.port)
         servers = with_measured_addresses(
             members(_without_witnesses(run.dialogue, imported, chosen))
@@ -127,7 +146,7 @@ def discover(run: Run, logins: Logins) -> Discovery:
         if unlisted := _ask_for_unlisted_hosts(run, servers, to_add):
             hosts += unlisted
         elif servers[0].is_primary:
-            return Discovery(servers, to_add, imported)
+            return _with_skipped(run, Discovery(servers, to_add, imported), reasons, away)
         else:
             seen = listed(f"{member.name} (standby)" for member in servers)
             raise SetupError(f"name the host of the primary too; setup found only {seen}")
@@ -151,35 +170,66 @@ def _reinstall_while_down(run: Run, cluster: Cluster, hosts: Sequence[Found]) ->
     return down
 
 
-def _refuse_while_kept_stopped(run: Run, hosts: Sequence[Found]) -> None:
-    """Raise SetupError if a server is down that the operator must not be told to start."""
-    if (existing := run.existing) is None:
-        return
-    stopped = [configured_name(host, existing.cluster) for host in hosts if not host.servers]
-    status = run.daemon.status() if stopped else None
-    for node, fields in (status["nodes"] if status else {}).items():
-        if node in stopped and fields["job"] in KEPT_OUT:
-            raise SetupError(
-                f"{node} has not rejoined yet, and setup needs its server to be running."
-                " Nothing was changed.\n"
-                f"Repeat setup once {node} streams. To see what remains: failoverd status"
-            )
+def _nodes_away(run: Run) -> dict[str, NodeStatus]:
+    """Return the nodes whose servers the daemon does not reach, if it reaches the primary's."""
+    status = run.daemon.status() if run.existing else None
+    if status is None or not any(n["up"] and n["expected_primary"] for n in status["nodes"].values()):
+        return {}
+    return {name: node for name, node in status["nodes"].items() if not node["up"]}
 
 
-def _hosts_to_add(run: Run, hosts: Sequence[Found]) -> list[Found]:
+def _is_replaced_by_empty_host(host: Found, node: NodeStatus) -> bool:
+    """Return whether a node's host has neither failoverd's program nor the node's data.
+
+    A new host key must have been accepted first, because `add` would trust it without asking.
+    """
+    data_dir = node["installation"].get("data_dir")
+    if host.watched or node["changed"] or not data_dir or host.machine.user != "root":
+        return False
+    # A server that runs there is the unused one that the packages have created.
+    version_file = shlex.quote(f"{data_dir}/PG_VERSION")
+    return bool(host.servers) or host.machine.run(f"[ ! -e {version_file} ]").status == 0
+
+
+def _stopped_nodes(
+    run: Run, hosts: Sequence[Found], away: Mapping[str, NodeStatus]
+) -> dict[str, Found]:
+    """Return the hosts of the nodes that are away and run no server of the cluster."""
+    if run.existing is None:
+        return {}
+    serverless = [*without_server(hosts), *(host for host in hosts if not host.servers)]
+    by_node = {configured_name(host, run.existing.cluster): host for host in serverless}
+    return {name: host for name, host in by_node.items() if name in away}
+
+
+def _with_skipped(
+    run: Run, discovery: Discovery, reasons: Mapping[str, str], away: Mapping[str, NodeStatus]
+) -> Discovery:
+    """Say why these nodes are skipped and how to go on, and add them to the discovery."""
+    for name, why in reasons.items():
+        hint = "Repeat setup once it streams. To see what it needs: failoverd status"
+        if away[name]["changed"]:
+            hint = f"If you have replaced it, first run: failoverd accept {shell_word(name)}"
+        run.dialogue.say(f"{name} is skipped, because {why.rstrip('.')}.\n{hint}")
+    return replace(discovery, skipped_hosts=list(reasons))
+
+
+def _hosts_to_add(run: Run, hosts: Sequence[Found], away: Mapping[str, NodeStatus]) -> list[Found]:
     """Return the hosts on which `failoverd add` must create or adopt a standby."""
     if (existing := run.existing) is None:
         return without_server(hosts)
     unfinished = Unfinished(run.local, run.record.folder, run.name)
     # A template lists a node before it is built. It is new if no setup has been on its host.
     is_templated = CONFIG in existing.templates.files
-    empty = [host for host in without_server(hosts) if is_templated and not host.watched]
+    serverless = without_server(hosts)
+    empty = [host for host in serverless if is_templated and not host.watched]
     return [
         host
         for host in hosts
         if not (node := configured_name(host, existing.cluster))
         or "add" in unfinished.of(node)
         or (host in empty and not run.record.on_host_of(node))
+        or (host in serverless and node in away and _is_replaced_by_empty_host(host, away[node]))
     ]
 
 

@@ -112,13 +112,6 @@ can_service() {
 	esac
 }
 
-# A commit waits forever unless as many synchronous standbys are connected as the setting demands.
-COMMITS_WAIT="
-select current_setting('synchronous_commit') not in ('off', 'local') and setting <> ''
-   and (select count(*) from pg_stat_replication where sync_state in ('sync', 'quorum'))
-       < coalesce(substring(lower(setting) from '^\\s*(?:any|first)?\\s*([0-9]+)\\s*\\(')::int, 1)
-  from pg_settings where name = 'synchronous_standby_names'"
-
 # Test a transaction by running it and rolling it back. ALTER SYSTEM cannot be rolled back, so only
 # its preconditions are checked.
 can_sql() {
@@ -126,8 +119,6 @@ can_sql() {
 	*'COMMIT;')
 		complaint=$(printf '%s\n' "set lock_timeout = '10s';" "${statements%COMMIT;}ROLLBACK;" | run_sql 2>&1 >/dev/null) ||
 			refuse "PostgreSQL rejects the statements: $(printf '%s\n' "$complaint" | grep -v -E '^(LINE|WARNING| )' | tail -n 3)"
-		[ "$(sql -c "$COMMITS_WAIT")" != t ] ||
-			refuse "Commits wait for a synchronous standby that is not connected. Start it, or change synchronous_standby_names."
 		;;
 	*'alter system'*)
 		[ "$(sql -c "select current_setting('allow_alter_system', true)")" != off ] ||

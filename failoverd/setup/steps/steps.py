@@ -230,7 +230,7 @@ def role(
             f" drop role {quoted(user)}; commit;",
             gone="select not pg_is_in_recovery()"
             f" and not exists (select from pg_roles where rolname = {name})",
-            session_options=UNLOGGED, role=user,
+            session_options=f"{UNLOGGED} {UNWAITED}", role=user,
         ),
         kind=Kind.ROLE,
         summary=f"the role {user}",

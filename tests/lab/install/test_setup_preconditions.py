@@ -59,15 +59,13 @@ def test_obstacles_are_reported_before_any_change_and_hardened_sshd_is_accepted(
     )
 
     alter(pg1, "reset default_transaction_read_only")
-    alter(pg1, "set synchronous_standby_names = 'ANY 2 (*)'")
     pg1.run(["sh", "-ec", f"rm {HOME}/.failoverd; chmod 755 /opt/failoverd"])
     pg2.run(["umount", "/opt", f"{DATA_DIR}/pg_hba.conf"])
     pg2.run(["chmod", "600", f"{DATA_DIR}/postgresql.auto.conf"])
     pg2.run(["mount", "-t", "tmpfs", "-o", "size=4k,mode=755", "tmpfs", "/opt"])
     pg2.run(["sh", "-c", "echo >/opt/filler"])
-    assert_refused(user, "Commits wait for a synchronous standby", "file system of /opt is full")
+    assert_refused(user, "file system of /opt is full")
 
-    alter(pg1, "reset synchronous_standby_names")
     pg2.run(["umount", "/opt"])
     # Only root manages keys, and only for connections from failoverd. Ed25519 is not allowed.
     user.types("ssh-keygen -q -t ecdsa -N '' -f /root/.ssh/id_ecdsa")
