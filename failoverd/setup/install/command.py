@@ -68,7 +68,7 @@ def set_up(
         run, outcome.managers, is_complete=outcome.is_complete, has_added=bool(discovery.newcomers)
     )
     # A script must not take a run that has left out a whole node for a success.
-    return status or int(bool(discovery.servers and discovery.skipped_hosts))
+    return status or int(bool(discovery.skipped_nodes))
 
 
 def _add_hosts(
@@ -133,7 +133,7 @@ def _updated_survivors(run: Run) -> bool:
 def _set_up_servers(run: Run, discovery: Discovery) -> _Outcome:
     """Ask for the choices, plan the changes, have them confirmed, and apply them."""
     if not discovery.servers:
-        return _Outcome(is_complete=not discovery.skipped_hosts)
+        return _Outcome(is_complete=not (discovery.skipped_hosts or discovery.skipped_nodes))
     refuse(discovery.servers, run.record.has_made)
     choices = make_choices(run, discovery)
     changes = plan_changes(run, choices)
@@ -150,7 +150,7 @@ def _outcome_of(run: Run, discovery: Discovery, choices: Choices, changes: Chang
     return _Outcome(
         checks=checks if run.options.has_balancer or not had_responders else {},
         managers=other_managers(servers) if only_observes else (),
-        is_complete=not (changes.by_hand or discovery.skipped_hosts),
+        is_complete=not (changes.by_hand or discovery.skipped_nodes),
     )
 
 

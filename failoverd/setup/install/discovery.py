@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
@@ -30,13 +29,18 @@ from failoverd.setup.hosts.findings import (
 )
 from failoverd.setup.hosts.inspection import look_at
 from failoverd.setup.hosts.shell import Logins, SetupError
+from failoverd.setup.install.absent_nodes import (
+    absent_nodes,
+    is_replaced_by_empty_host,
+    report_skipped,
+)
 from failoverd.setup.install.dialogue import Dialogue
 from failoverd.setup.install.other_tools import TOOLS, ImportedNode, host_at
 from failoverd.setup.install.reinstall import reinstall_safeguards
 from failoverd.setup.install.run import Run
 from failoverd.setup.planning.plan import MONITORING, REPLICATION
 from failoverd.setup.record.record import Unfinished
-from failoverd.text import listed, shell_word
+from failoverd.text import listed
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,25 +54,28 @@ class Discovery:
     imported: Sequence[ImportedNode]
     """The imported nodes, each with the SSH destination of its host."""
     skipped_hosts: Sequence[str] = ()
-    """The hosts on which steps remain, because they or their servers are down."""
+    """The hosts whose server is down, if setup has therefore only reinstalled safeguards."""
+    skipped_nodes: Sequence[str] = ()
+    """The nodes on which setup does nothing, because their hosts or servers are down."""
 
 
 class _Inspection:
     """Inspects hosts, and recognizes a host that is given under several names."""
 
     def __init__(
-        self, dialogue: Dialogue, logins: Logins, roles: Sequence[str], optional: Collection[str]
+        self, dialogue: Dialogue, logins: Logins, roles: Sequence[str], optional: Mapping[str, str]
     ) -> None:
-        """`optional` holds the SSH destinations at which a failed login is no error."""
+        """`optional` maps the SSH destinations at which a failure is no error to their nodes."""
         self._optional = optional
         self.failures: dict[str, str] = {}
+        """Why the inspection of each of those nodes has failed."""
         self._dialogue, self._logins, self._roles = dialogue, logins, roles
         self._by_target: dict[str, Found] = {}
         self._hosts: list[Found] = []
 
     def add(self, targets: Sequence[str]) -> list[Found]:
         """Inspect those SSH destinations that are new, and return all distinct hosts so far."""
-        tried = {*self._by_target, *self.failures}
+        tried = {*self._by_target, *(t for t, n in self._optional.items() if n in self.failures)}
         new = [target for target in dict.fromkeys(targets) if target not in tried]
         if new:
             self._dialogue.say(f"Inspecting {listed(new)} ...")
@@ -78,7 +85,7 @@ class _Inspection:
             except SetupError as error:
                 if target not in self._optional:
                     raise
-                self.failures[target] = str(error).partition("\n")[0]
+                self.failures[self._optional[target]] = str(error).partition("\n")[0]
         return list(self._hosts)
 
     def at(self, address: str) -> Found:
@@ -101,35 +108,30 @@ class _Inspection:
 def discover(run: Run, logins: Logins) -> Discovery:
     """Inspect the listed hosts, and offer to add cluster members that were not listed."""
     options, existing = run.options, run.existing
-    roles = [MONITORING, REPLICATION]
     hosts = list(options.hosts)
     configured: dict[str, str] = {}
     if existing is not None:
-        cluster = existing.cluster
-        roles = [cluster.sql.user, cluster.replication.user]
-        configured = {n: run.record.target_of(n) or node.host for n, node in cluster.nodes.items()}
+        nodes = existing.cluster.nodes
+        configured = {n: run.record.target_of(n) or node.host for n, node in nodes.items()}
         hosts = hosts if hosts or run.imported else list(configured.values())
     if not (hosts or run.imported):
         raise SetupError("name the hosts of your PostgreSQL servers: failoverd setup pg1 pg2")
-    away = {} if run.imported else _nodes_away(run)
-    optional = {target: name for name, target in configured.items() if name in away}
-    inspection = _Inspection(run.dialogue, logins, [*roles, health_responder.ACCOUNT], optional)
+    absent = absent_nodes(run)
+    optional = {target: name for name, target in configured.items() if name in absent}
+    inspection = _Inspection(run.dialogue, logins, _roles(existing), optional)
     inspection.add(hosts)
     imported = [replace(node, host=inspection.at(node.host).target) for node in run.imported]
     hosts += [node.host for node in imported]
     while True:
         inspected = inspection.add(hosts)
-        to_add = _hosts_to_add(run, inspected, away) if not imported else []
+        to_add = _hosts_to_add(run, inspected, absent) if not imported else []
         known = [host for host in inspected if host not in to_add]
-        skipped = _reinstall_while_down(run, existing.cluster, known) if existing else []
-        if skipped:
-            return Discovery((), to_add, imported, [*skipped, *inspection.failures])
-        reasons = {optional[target]: f"its inspection failed: {why}" for target, why in inspection.failures.items()}
-        stopped = _stopped_nodes(run, known, away)
-        reasons |= dict.fromkeys(stopped, "its server is not running")
-        known = [host for host in known if host not in stopped.values()]
-        if not known:
-            return _with_skipped(run, Discovery((), to_add, imported), reasons, away)
+        if existing and (skipped := _reinstall_while_down(run, existing.cluster, known)):
+            return Discovery((), to_add, imported, skipped)
+        stopped = _stopped_nodes(existing, known, absent)
+        reasons = {**inspection.failures, **dict.fromkeys(stopped, "its server is not running.")}
+        if not (known := [host for host in known if host not in stopped.values()]):
+            return Discovery((), to_add, imported, (), report_skipped(run, reasons, absent))
         chosen = choose_servers(known, options.data_dir, options.port)
         servers = with_measured_addresses(
             members(_without_witnesses(run.dialogue, imported, chosen))
@@ -146,10 +148,29 @@ def discover(run: Run, logins: Logins) -> Discovery:
         if unlisted := _ask_for_unlisted_hosts(run, servers, to_add):
             hosts += unlisted
         elif servers[0].is_primary:
-            return _with_skipped(run, Discovery(servers, to_add, imported), reasons, away)
+            return Discovery(servers, to_add, imported, (), report_skipped(run, reasons, absent))
         else:
             seen = listed(f"{member.name} (standby)" for member in servers)
             raise SetupError(f"name the host of the primary too; setup found only {seen}")
+
+
+def _roles(existing: ConfigEdit | None) -> list[str]:
+    """Return the database roles that setup manages."""
+    if existing is None:
+        return [MONITORING, REPLICATION, health_responder.ACCOUNT]
+    cluster = existing.cluster
+    return [cluster.sql.user, cluster.replication.user, health_responder.ACCOUNT]
+
+
+def _stopped_nodes(
+    existing: ConfigEdit | None, hosts: Sequence[Found], absent: Collection[str]
+) -> dict[str, Found]:
+    """Return the hosts of the absent nodes that run no server of the cluster."""
+    if existing is None:
+        return {}
+    serverless = [*without_server(hosts), *(host for host in hosts if not host.servers)]
+    by_node = {configured_name(host, existing.cluster): host for host in serverless}
+    return {name: host for name, host in by_node.items() if name in absent}
 
 
 def _reinstall_while_down(run: Run, cluster: Cluster, hosts: Sequence[Found]) -> list[str]:
@@ -170,51 +191,9 @@ def _reinstall_while_down(run: Run, cluster: Cluster, hosts: Sequence[Found]) ->
     return down
 
 
-def _nodes_away(run: Run) -> dict[str, NodeStatus]:
-    """Return the nodes whose servers the daemon does not reach, if it reaches the primary's."""
-    status = run.daemon.status() if run.existing else None
-    if status is None or not any(n["up"] and n["expected_primary"] for n in status["nodes"].values()):
-        return {}
-    return {name: node for name, node in status["nodes"].items() if not node["up"]}
-
-
-def _is_replaced_by_empty_host(host: Found, node: NodeStatus) -> bool:
-    """Return whether a node's host has neither failoverd's program nor the node's data.
-
-    A new host key must have been accepted first, because `add` would trust it without asking.
-    """
-    data_dir = node["installation"].get("data_dir")
-    if host.watched or node["changed"] or not data_dir or host.machine.user != "root":
-        return False
-    # A server that runs there is the unused one that the packages have created.
-    version_file = shlex.quote(f"{data_dir}/PG_VERSION")
-    return bool(host.servers) or host.machine.run(f"[ ! -e {version_file} ]").status == 0
-
-
-def _stopped_nodes(
-    run: Run, hosts: Sequence[Found], away: Mapping[str, NodeStatus]
-) -> dict[str, Found]:
-    """Return the hosts of the nodes that are away and run no server of the cluster."""
-    if run.existing is None:
-        return {}
-    serverless = [*without_server(hosts), *(host for host in hosts if not host.servers)]
-    by_node = {configured_name(host, run.existing.cluster): host for host in serverless}
-    return {name: host for name, host in by_node.items() if name in away}
-
-
-def _with_skipped(
-    run: Run, discovery: Discovery, reasons: Mapping[str, str], away: Mapping[str, NodeStatus]
-) -> Discovery:
-    """Say why these nodes are skipped and how to go on, and add them to the discovery."""
-    for name, why in reasons.items():
-        hint = "Repeat setup once it streams. To see what it needs: failoverd status"
-        if away[name]["changed"]:
-            hint = f"If you have replaced it, first run: failoverd accept {shell_word(name)}"
-        run.dialogue.say(f"{name} is skipped, because {why.rstrip('.')}.\n{hint}")
-    return replace(discovery, skipped_hosts=list(reasons))
-
-
-def _hosts_to_add(run: Run, hosts: Sequence[Found], away: Mapping[str, NodeStatus]) -> list[Found]:
+def _hosts_to_add(
+    run: Run, hosts: Sequence[Found], absent: Mapping[str, NodeStatus]
+) -> list[Found]:
     """Return the hosts on which `failoverd add` must create or adopt a standby."""
     if (existing := run.existing) is None:
         return without_server(hosts)
@@ -229,7 +208,7 @@ def _hosts_to_add(run: Run, hosts: Sequence[Found], away: Mapping[str, NodeStatu
         if not (node := configured_name(host, existing.cluster))
         or "add" in unfinished.of(node)
         or (host in empty and not run.record.on_host_of(node))
-        or (host in serverless and node in away and _is_replaced_by_empty_host(host, away[node]))
+        or (host in serverless and node in absent and is_replaced_by_empty_host(host, absent[node]))
     ]
 
 

@@ -106,8 +106,9 @@ def test_readiness_and_worst_case_outage_appear_in_status_and_metrics(running):
 
 @pytest.mark.long
 def test_pause_lasts_until_resume_and_both_are_recorded_as_events(running):
-    assert running.failoverd("pause").returncode == 0
+    assert running.failoverd("pause", "--reason", "new switch").returncode == 0
     assert running.daemon.status()["state"] == "paused"
+    assert "(new switch)" in running.failoverd("status").stdout
     again = running.failoverd("pause")
     assert again.returncode == 0
     assert "is already paused by" in again.stdout

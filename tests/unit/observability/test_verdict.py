@@ -13,8 +13,10 @@ from failoverd.core.facts.values import Lsn
 from failoverd.core.readiness.decisions import CERTIFICATE_EXPIRES, NOT_ARCHIVING
 from failoverd.core.readiness.survey import Check, Verdict, warns
 from failoverd.core.reporting.message import Message
+from failoverd.core.state import events
 from failoverd.core.state.effects import Promote, Restart
 from failoverd.core.state.events import Observed
+from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.jobs import TRIES, Job, NodeJob
 from failoverd.core.state.probe_results import with_view
 from failoverd.observability.node_table import node_state
@@ -40,8 +42,6 @@ from tests.support.failover_stages import NEW_PRIMARY, promoting
 from tests.support.health import checked
 from tests.support.reported import reported
 from tests.support.unattended import detached_standby, down_standby
-from failoverd.core.state import events
-from failoverd.core.state.hold import HoldPurpose
 
 MB = 1 << 20
 MANAGED = replace(PAIR, synchronous_managed=True)
