@@ -150,8 +150,12 @@ def discover(run: Run, logins: Logins) -> Discovery:
         elif servers[0].is_primary:
             return Discovery(servers, to_add, imported, (), report_skipped(run, reasons, absent))
         else:
-            seen = listed(f"{member.name} (standby)" for member in servers)
-            raise SetupError(f"name the host of the primary too; setup found only {seen}")
+            raise _missing_primary(servers)
+
+
+def _missing_primary(servers: Sequence[Member]) -> SetupError:
+    seen = listed(f"{member.name} (standby)" for member in servers)
+    return SetupError(f"name the host of the primary too; setup found only {seen}")
 
 
 def _roles(existing: ConfigEdit | None) -> list[str]:

@@ -44,6 +44,7 @@ def test_connection_string_omits_secrets_and_the_standbys_application_name():
         (f"0 2 {FAILED}password authentication failed\t{FAILED}{NO_RULE}", LoginOutcome.REFUSED),
         (f"0 2 {FAILED}Anzahl überschreitet max_wal_senders", LoginOutcome.BUSY),
         (f"0 2 {FAILED}the database system is shutting down", LoginOutcome.BUSY),
+        (f"0 2 {FAILED}the database system is starting up", LoginOutcome.BUSY),
     ],
 )
 def test_reply_is_classified(line, outcome):
