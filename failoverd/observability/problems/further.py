@@ -152,12 +152,12 @@ def asynchronous_commits(facts: VerdictFacts) -> Iterator[Problem]:
     """Yield asynchronous commits in the states in which the previous row is not consulted."""
     machine = facts.machine
     is_said = any(problem.kind in (Kind.ASYNCHRONOUS, Kind.RELAXED) for problem in facts.known)
-    if is_said or machine.relaxed is not None or not machine.primary_report.writable:
+    primary = machine.memory.primary
+    server = machine.view.server(primary)
+    if is_said or machine.relaxed is not None or server is None or server.in_recovery:
         return
-    server = machine.primary_report.server
-    is_unset = server is not None and parse_setting(server.synchronous_standby_names) is None
+    is_unset = parse_setting(server.synchronous_standby_names) is None
     if is_unset and (sentence := _guarantee_gap(machine, facts.policy)):
-        primary = machine.memory.primary
         loss = f"Returning to a standby's data loses the commits that {primary} acknowledges now."
         detail = loss if machine.is_held else ""
         yield Problem(Kind.ASYNCHRONOUS, Level.DEGRADED, sentence, detail=detail)

@@ -12,12 +12,12 @@ from failoverd.text import shell_word
 
 
 def absent_nodes(run: Run) -> dict[str, NodeStatus]:
-    """Return the nodes whose servers the daemon does not reach, if it reaches the primary's."""
+    """Return the nodes other than the primary whose servers the daemon does not reach."""
     status = run.daemon.status() if run.existing and not run.imported else None
     nodes = status["nodes"] if status else {}
-    if not any(node["up"] and node["expected_primary"] for node in nodes.values()):
-        return {}
-    return {name: node for name, node in nodes.items() if not node["up"]}
+    return {
+        name: node for name, node in nodes.items() if not (node["up"] or node["expected_primary"])
+    }
 
 
 def is_replaced_by_empty_host(host: Found, node: NodeStatus) -> bool:

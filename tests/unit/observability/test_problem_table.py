@@ -54,6 +54,9 @@ EXAMPLES = {
     "guarantee_problems": Example(
         facts(policy=replace(PAIR, synchronous_managed=True)), Kind.ASYNCHRONOUS, "less protected"
     ),
+    "asynchronous_commits": Example(
+        facts(policy=replace(PAIR, synchronous_managed=True)), Kind.ASYNCHRONOUS, "less protected"
+    ),
     "problems_of_standbys": Example(facts(STANDBY_DOWN), Kind.NODE, "is down", is_planned=True),
     "safeguard_problems": Example(facts(UNGATED), Kind.SAFEGUARD, "lacks a part"),
     "coverage_problems": Example(

@@ -67,15 +67,23 @@ def test_run_that_skips_steps_does_not_report_ready(tmp_path, monkeypatch, reins
     assert changes.details == details
 
 
-@pytest.mark.parametrize(
-    ("job", "advice"),
-    [("rejoining", "once pg1 streams"), ("quarantined", "once pg1 streams"), ("ok", "Start it")],
-)
-def test_operator_is_not_told_to_start_a_replaced_primary(tmp_path, monkeypatch, job, advice):
+def discover_stopped_node(tmp_path, monkeypatch, *, is_primary):
     file = tmp_path / "config.yaml"
     file.write_text("clusters:\n  main:\n    nodes:\n      pg1: {host: 192.0.2.1}\n")
-    daemon = SimpleNamespace(status=lambda: {"nodes": {"pg1": {"job": job}}}, select=str)
+    node = {"up": False, "expected_primary": is_primary, "changed": {}}
+    daemon = SimpleNamespace(status=lambda: {"nodes": {"pg1": node}}, select=str)
     stopped = Found(Shell(""), "pg1", (), addresses=frozenset({"192.0.2.1"}))
     monkeypatch.setattr(discovery, "look_at", lambda *_: stopped)
-    with pytest.raises(SetupError, match=advice):
-        discovery.discover(run_with(Options((), file), daemon), SimpleNamespace(to=str))
+    return discovery.discover(run_with(Options((), file), daemon), SimpleNamespace(to=str))
+
+
+def test_operator_is_not_told_to_start_a_replaced_primary(tmp_path, monkeypatch, capsys):
+    assert discover_stopped_node(tmp_path, monkeypatch, is_primary=False).skipped_nodes == ["pg1"]
+    output = "".join(capsys.readouterr())
+    assert "once it streams" in output
+    assert "Start it" not in output
+
+
+def test_stopped_primary_is_not_skipped(tmp_path, monkeypatch):
+    with pytest.raises(SetupError, match="Start it"):
+        discover_stopped_node(tmp_path, monkeypatch, is_primary=True)
