@@ -64,24 +64,39 @@ def require_supported_sqlite() -> None:
         ) from error
 
 
+_INDEX_IN_MEMORY = "&vfs=unix-excl"
+"""The option that keeps the index of SQLite's log in memory, and locks other processes out.
+
+SQLite otherwise truncates and regrows its -shm file at each start, which fails on a full disk.
+"""
+
+
 def open_database(path: Path) -> tuple[sqlite3.Connection, sqlite3.Connection]:
     """Return a write connection and a read connection. An older file is migrated first."""
-    opened: list[sqlite3.Connection] = []
     try:
         # Create the file ourselves, so that it never has wider permissions. SQLite gives the -wal
         # and -shm files the same ones.
         os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
         path.chmod(0o600)
-        _migrate(path)
-        opened.append(writer := _connect(path))
-        opened.append(reader := _connect(path, "ro"))
-        _write_schema_version(writer)  # Fail now if the file is not writable.
+        try:
+            return _open_both(path, "")
+        except sqlite3.OperationalError as error:
+            if not error.sqlite_errorname.startswith("SQLITE_IOERR_SHM"):
+                raise
+            return _open_both(path, _INDEX_IN_MEMORY)
     except (sqlite3.Error, OSError) as error:
-        for db in opened:
-            db.close()
         if is_corrupt(error):
             raise corrupt(path, str(error)) from error
         raise JournalFailed(f"{path} cannot be written: {error}") from error
+
+
+def _open_both(path: Path, options: str) -> tuple[sqlite3.Connection, sqlite3.Connection]:
+    _migrate(path, options)
+    with contextlib.ExitStack() as cleanup:
+        writer = cleanup.enter_context(contextlib.closing(_connect(path, f"rw{options}")))
+        reader = cleanup.enter_context(contextlib.closing(_connect(path, f"ro{options}")))
+        _write_schema_version(writer)  # Fail now if the file is not writable.
+        cleanup.pop_all()
     return writer, reader
 
 
@@ -105,7 +120,7 @@ def _write_schema_version(db: sqlite3.Connection) -> None:
         db.execute(f"PRAGMA user_version = {SCHEMA_VERSION}")
 
 
-def _connect(path: Path, mode: str = "rw") -> sqlite3.Connection:
+def _connect(path: Path, mode: str) -> sqlite3.Connection:
     db = _open(path, mode)
     try:
         db.execute("PRAGMA journal_mode = WAL")
@@ -123,11 +138,17 @@ def _open(path: Path, mode: str = "rw") -> sqlite3.Connection:
     )
 
 
-def _migrate(path: Path) -> None:
+def _migrate(path: Path, options: str) -> None:
     # Read-only leaves SQLite's log untouched, but cannot roll back an interrupted transaction. The
     # file is outside WAL mode while it is being created or migrated.
     needs_rollback = path.with_name(f"{path.name}-journal").exists()
-    with contextlib.closing(_open(path, "rw" if needs_rollback else "ro")) as db:
+    with contextlib.ExitStack() as cleanup:
+        mode = "rw" if needs_rollback else "ro"
+        db = cleanup.enter_context(contextlib.closing(_open(path, mode + options)))
+        if options:
+            # Only a writer takes the lock. It closes first, so that SQLite keeps the log's space.
+            writer = cleanup.enter_context(contextlib.closing(_open(path, f"rw{options}")))
+            writer.execute("PRAGMA user_version").fetchone()
         (version,) = db.execute("PRAGMA user_version").fetchone()
     if version > SCHEMA_VERSION:
         raise JournalFailed(
