@@ -336,6 +336,8 @@ class Invariants:
             state = d.machine.state
             if armed and (not reached or state.attempt or state.incident.is_forced):
                 return  # freezing the standbys is part of a dead-man fence
+            if state.incident.is_forced and primary.marker == (act.epoch, d.owner):
+                return  # The same call that has written this guard is stopping the server.
             told = [a for a in self.world.acknowledged[-4:] if a.node == primary.name]
             serves = primary.may_commit() and not primary.stopped and self._runs(primary)
             if told and self.world.now - told[-1].at < 1.0 and serves:
