@@ -322,8 +322,10 @@ def freezes_beside_fence(state: states.Fencing, machine: Machine) -> tuple[effec
         wanted = []
     else:
         dead_only = state.mode is effects.StopMode.DEAD_ONLY
-        # Behind a broken link, a standby would seem to stream long after a forced stop.
-        freezes_all = dead_only or state.incident.is_forced
+        # Behind a broken link, a standby would seem to stream long after a forced stop. A primary
+        # that only an operator wants replaced may be serving, and keeps its standbys.
+        is_failing = state.incident.is_automatic or machine.memory.is_stalled
+        freezes_all = dead_only or (state.incident.is_forced and is_failing)
         to_freeze = state.standbys if freezes_all else standbys_counted_on(state, machine)
         restarted = restarted_for_slots(state)
         wanted = [node for node in state.standbys if node in to_freeze or node in restarted]
