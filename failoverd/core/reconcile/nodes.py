@@ -12,9 +12,11 @@ Every node comes back by the same ladder: follow, rewind, copy. A running standb
 
 from __future__ import annotations
 
+from failoverd.core.diagnosis.standby_history import end_of_ancestor
 from failoverd.core.diagnosis.streaming import streams_directly, streams_on
 from failoverd.core.facts.cluster import ControlState, Guard, NodeReport
-from failoverd.core.facts.values import NodeName
+from failoverd.core.facts.values import NodeName, Timeline
+from failoverd.core.failover.crash_restart_safety import down_facts, was_promoted
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.physical_slots import remember_custom_slots, update_owed_slots
 from failoverd.core.reconcile.repointing import (
@@ -26,7 +28,7 @@ from failoverd.core.reconcile.repointing import (
 from failoverd.core.state import effects
 from failoverd.core.state.epochs import with_epoch
 from failoverd.core.state.jobs import RECORDED, TO_FOLLOW, Job, NodeJob
-from failoverd.core.state.machine import Machine, mode_of
+from failoverd.core.state.machine import Machine, is_calm, mode_of
 
 
 def node_job_effects(machine: Machine) -> tuple[effects.Effect, ...]:
@@ -159,10 +161,32 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
             machine = machine.with_job(node, NodeJob(Job.DIVERGED, machine.epoch))
     machine = remember_custom_slots(update_owed_slots(machine, primary, policy), policy)
     for node in sorted(policy.nodes.keys() - {primary, *machine.jobs, *machine.saved}):
-        is_kept = machine.memory.may_have_lost_commits(node)
-        if not is_kept and (repoint := repoint_job(machine, node, policy)):
+        if machine.memory.may_have_lost_commits(node):
+            continue
+        if _is_earlier_primary(machine, node, policy):
+            machine = with_epoch(machine)
+            machine = machine.with_job(node, NodeJob(Job.OWED_GUARD, machine.epoch))
+        elif repoint := repoint_job(machine, node, policy):
             machine = machine.with_job(node, repoint)
     return machine
+
+
+def _is_earlier_primary(machine: Machine, node: NodeName, policy: Policy) -> bool:
+    """Return whether a stopped node's disk shows a primary that the present one descends from.
+
+    The journal has no job for it if the node was reverted to a snapshot (rule 8c).
+    """
+    facts, memory = down_facts(machine, node), machine.memory
+    if facts is None or facts.guard is not Guard.NONE or facts.is_restoring:
+        return False
+    if mode_of(machine, policy) is not Mode.AUTOMATIC or node in memory.maintenance:
+        return False
+    if not (is_calm(machine) and memory.seen_healthy) or memory.restore or machine.hold:
+        return False
+    timeline = Timeline(max(facts.control_timeline, facts.recorded_timeline or 0))
+    fork, checkpoint = end_of_ancestor(timeline, memory), facts.checkpoint_lsn
+    is_ancestor = fork is not None and checkpoint is not None and checkpoint < fork
+    return is_ancestor and not was_promoted(machine, node)
 
 
 def _is_host_probe_outdated(report: NodeReport) -> bool:
