@@ -2,7 +2,7 @@
 
 The daemon does not log in as that role, but hands its password to the watcher, the keeper and the
 standbys. Given a password that the role does not have yet, they would all be locked out. The hosts
-therefore try it first.
+therefore try it first, also after a reboot has erased which password was in use.
 """
 
 from __future__ import annotations
@@ -36,6 +36,9 @@ class ReplicationPassword:
         self._watched, self._on_change = watched, on_change
         self._turn = asyncio.Lock()
         self._stamp, self._stamp_due_at = "", 0.0
+        self._verified: str | None = None  # ACCEPTED remembers nothing in a shared directory.
+        self.is_refused = False
+        """Whether the primary has refused every password that the daemon knows."""
 
     def stamp(self) -> str:
         """Return the stamp of the replication login, whose password file may have been replaced."""
@@ -51,7 +54,8 @@ class ReplicationPassword:
     async def run(self) -> None:
         """Follow the password's file until the task is cancelled."""
         while True:
-            await sleep_until_beat(READ_EVERY_S if await self.update() else TRY_EVERY_S)
+            is_settled = await self.update() or self.is_refused
+            await sleep_until_beat(READ_EVERY_S if is_settled else TRY_EVERY_S)
 
     async def update(self) -> bool:
         """Switch to the file's password if it works. Return False if it is still to be tried."""
@@ -61,12 +65,15 @@ class ReplicationPassword:
             with contextlib.suppress(SecretMissing):
                 configured = node.replication and password(node.replication)
             if not (login and configured):
+                self.is_refused = False
                 return True
-            if ACCEPTED.get(login) in (None, configured):
-                ACCEPTED.note_accepted(login, configured)
+            if (ACCEPTED.get(login) or self._verified) == configured:
+                self.is_refused = False
+                ACCEPTED.note_accepted(login, configured)  # This repeats a write that has failed.
                 return True
             if not await self._should_switch(login, configured):
                 return False
+            self._verified, self.is_refused = configured, False
             ACCEPTED.note_accepted(login, configured)
             self.expire_stamp()  # A new stamp gives the watcher the new password.
             self._on_change()
@@ -76,10 +83,12 @@ class ReplicationPassword:
         for secret in ACCEPTED.candidates(login, configured):
             outcome = await self._try_on_primary(secret)
             if outcome is LoginOutcome.OK:
+                self.is_refused = False
                 return secret == configured
             if outcome is not LoginOutcome.REFUSED:
                 return outcome is LoginOutcome.NO_RULE  # No host will ever be able to tell.
             ACCEPTED.note_refused(login, secret)
+        self.is_refused = True
         return False
 
     async def _try_on_primary(self, secret: str) -> LoginOutcome | None:

@@ -468,6 +468,7 @@ class Supervisor:
             self.leadership.others,
             self.replication_password.stamp(),
             is_journal_disk_full=self._journal_disk.is_full,
+            is_replication_password_refused=self.replication_password.is_refused,
         )
         findings, primary = self._findings(), self.machine.memory.primary
         view = with_slot_obstacles(view, findings, self.machine.memory)

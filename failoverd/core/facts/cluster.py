@@ -717,6 +717,8 @@ class ClusterView:
     """By standby and logical slot, the name of an `Obstacle` that the readiness checks found."""
     is_journal_disk_full: bool = stored(False, added=True)
     """Whether the journal is down to the space that it has reserved. No decision uses this."""
+    is_replication_password_refused: bool = stored(False, added=True)
+    """Whether the primary has refused the password that the keeper and a rejoin would use."""
 
     def report(self, name: NodeName) -> NodeReport:
         return self.nodes.get(name) or NodeReport(name)

@@ -18,6 +18,7 @@ from failoverd.core.failover.election import Election
 from failoverd.core.failover.incident_elections import trial_election
 from failoverd.core.failover.kept_wal import observed_keeper
 from failoverd.core.failover.stalled_primary import was_repeated, with_stall_terms
+from failoverd.core.failover.sync_setting import would_wait_without
 from failoverd.core.policy import CooldownMode, Policy
 from failoverd.core.state.effects import StopMode
 from failoverd.core.state.events import OperatorSwitchover, Order, Trigger
@@ -76,12 +77,30 @@ def start_failover(
         down = incident.diagnosis in SEEN_DEAD
         advice = f"restart {primary}; check its log to see why it stopped" if down else ""
         return block(BlockReason.NO_CANDIDATE, election.sentence, now, advice)
+    if _should_await_boot(incident, machine, election.candidate, policy):
+        why = f"commits on {election.candidate} would wait, because nothing could acknowledge them"
+        return block(BlockReason.NO_CANDIDATE, why, now)
     mode = stop_mode(incident)
     stopped = how_it_stopped(machine.primary_report, incident.diagnosis, machine.memory)
     why = f"{stopped or describe(primary, incident.diagnosis)}; {election.sentence}"
     return Fencing(
         incident, primary, mode, machine.standbys(policy), why, wal_from=election.position
     )
+
+
+def _should_await_boot(
+    incident: Incident, machine: Machine, successor: NodeName, policy: Policy
+) -> bool:
+    """Return whether a primary whose host is shutting down has no successor that could commit.
+
+    Its own boot then brings the writes back, while a rejoin might not (rule 34g).
+    """
+    primary = machine.primary_report.name
+    is_unasked = incident.is_host_shutdown or incident.trigger is Trigger.AUTOMATIC
+    is_leaving = incident.is_host_shutdown or machine.memory.shut_down_primary == primary
+    if not (is_unasked and is_leaving):
+        return False
+    return would_wait_without(machine, policy, successor, [primary], at_once=True)
 
 
 def why_nobody_is_promoted(machine: Machine) -> tuple[str, str] | None:

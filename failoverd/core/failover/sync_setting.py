@@ -85,19 +85,33 @@ def strict_receivers(policy: Policy, primary: NodeName) -> frozenset[NodeName]:
 
 
 def would_wait_without(
-    machine: Machine, policy: Policy, successor: NodeName, absent: Collection[NodeName]
+    machine: Machine,
+    policy: Policy,
+    successor: NodeName,
+    absent: Collection[NodeName],
+    *,
+    at_once: bool = False,
 ) -> bool:
-    """Return whether `strict` would let commits on a new primary wait for the `absent` nodes."""
+    """Return whether `strict` would let commits on a new primary wait for the `absent` nodes.
+
+    With `at_once`, a keeper counts for as long as it has any room.
+    """
     others = strict_receivers(policy, successor).difference(absent)
-    count = sum(_could_acknowledge(machine, receiver) for receiver in others)
+    count = sum(_could_acknowledge(machine, receiver, at_once=at_once) for receiver in others)
     return is_strict(machine, policy) and count < policy.synchronous_count
 
 
-def _could_acknowledge(machine: Machine, receiver: NodeName) -> bool:
+def _could_acknowledge(machine: Machine, receiver: NodeName, *, at_once: bool) -> bool:
+    """Return whether nothing known keeps a standby or the keeper from following a new primary."""
     if receiver != KEEPER:
         return machine.view.report(receiver).is_standby
+    if machine.view.is_replication_password_refused:
+        return False
     keeper = machine.keeper_seen
-    return keeper is None or not (keeper.lacks_room or keeper.state is KeeperState.FAILING)
+    if keeper is None:
+        return True
+    is_stopped = keeper.state in (KeeperState.FULL, KeeperState.FAILING)
+    return not (is_stopped or (keeper.lacks_room and not at_once))
 
 
 def has_fallen_back(machine: Machine, policy: Policy, setting: str) -> bool:

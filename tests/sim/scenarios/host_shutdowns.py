@@ -91,7 +91,9 @@ def _settings(plan: Planned) -> Scenarios:
             nodes, synchronous_managed=True, keeper=keeper, synchronous_strict=strict
         )
         name = f"{nodes} nodes, {'strict' if strict else 'managed'}{', keeper' * keeper}"
-        yield name, plan(PRIMARY_REBOOTS, policy=policy, **HANDOVER)
+        # Without a receiver, the successor could not commit before the reboot is over.
+        outcome = NO_CHANGE if (nodes, keeper, strict) == (2, False, True) else HANDOVER
+        yield name, plan(PRIMARY_REBOOTS, policy=policy, **outcome)
     for version in (160004, 170005):
         slots = {"policy": as_set_up(keeps_slots=True), "logical_version": version}
         yield f"a slot on {version}", plan(replace(PRIMARY_REBOOTS, at=12.0), **slots, **HANDOVER)
