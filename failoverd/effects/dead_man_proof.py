@@ -11,6 +11,7 @@ import contextlib
 from collections.abc import Awaitable, Mapping
 from dataclasses import replace
 
+from failoverd.core.diagnosis.starting_standby import is_starting
 from failoverd.core.facts.dead_man import (
     FROZEN_WITHIN_S,
     Arming,
@@ -24,6 +25,7 @@ from failoverd.core.facts.values import Instant, NodeName
 from failoverd.core.failover.dead_man_fence import is_same_server_run
 from failoverd.core.leadership import frozen_slot
 from failoverd.core.state.effects import Fence, StopMode
+from failoverd.effects.archive_bypass import bypass_archive
 from failoverd.effects.attempt import LOOK_LIMIT_S, Attempt, CommandLog, failure_text
 from failoverd.effects.context import host_clock_reading
 from failoverd.effects.dead_man import centiseconds
@@ -138,6 +140,7 @@ async def _check_views(arming: Arming, attempt: Attempt) -> None:
 async def _detached_since(arming: Arming, attempt: Attempt) -> Mapping[NodeName, Instant]:
     """Wait until every witness is detached, and return a time by which each one was."""
     context = attempt.context
+    await asyncio.gather(*map(_free_from_archive, map(attempt.at, sorted(arming.standbys))))
     deadline = context.boottime() + FROZEN_WITHIN_S
     while problem := await _undetached_witness(arming, attempt):
         if context.boottime() >= deadline:
@@ -145,6 +148,17 @@ async def _detached_since(arming: Arming, attempt: Attempt) -> Mapping[NodeName,
         await asyncio.sleep(LOOK_EVERY_S)
     now = context.boottime()
     return {name: context.frozen_at.get((name, attempt.epoch), now) for name in arming.standbys}
+
+
+async def _free_from_archive(witness: Attempt) -> None:
+    """Let a frozen witness finish a start that waits for its archive, so that it can be queried."""
+    context = witness.context
+    report, guarantee = context.view.report(witness.name), context.memory.promise
+    facts, last = report.host.facts, report.last_server
+    is_frozen = witness.name in context.own_freezes and witness.name in context.nodes
+    if is_frozen and is_starting(report) and facts is not None and facts.has_archive:
+        position = (last and last.received_lsn) or facts.checkpoint_lsn
+        await bypass_archive(witness, position, is_guaranteed=bool(guarantee and guarantee.kept))
 
 
 async def _undetached_witness(arming: Arming, attempt: Attempt) -> str:
