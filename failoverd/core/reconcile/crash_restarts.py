@@ -276,13 +276,14 @@ def _track_start(
     restart: ServerRestart, machine: Machine, node: NodeName, now: Now
 ) -> ServerRestart:
     facts, report = down_facts(machine, node), machine.view.report(node)
-    if facts is not None and down_cause(machine, node, facts) is not None:
+    has_rebooted = facts is not None and facts.uptime_s < facts.seen_at - restart.since
+    if facts is not None and down_cause(machine, node, facts) is not None and not has_rebooted:
         logged = f": {restart.last_error}" if restart.last_error else ""
         return _after_failed_start(
             restart, node, f"the server is not running after the attempt to start it{logged}", now
         )
     is_stable = _is_up(report) and report.began_at - restart.since >= STABLE_AFTER_S
-    if is_stable or facts is not None:  # It is up, or was stopped deliberately.
+    if is_stable or facts is not None:  # It is up, or an operator or a power cut stopped it.
         return replace(
             restart, phase=RestartPhase.RUNNING, failed_starts=restart.failed_starts[:-1]
         )

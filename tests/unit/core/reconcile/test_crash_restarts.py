@@ -366,6 +366,14 @@ def test_start_followed_by_an_immediate_crash_counts_as_failed():
     assert "PANIC: bad page" in cluster.machine.restarts[PG2].why
 
 
+def test_start_that_a_power_failure_cuts_short_does_not_count_as_failed():
+    cluster = healthy_cluster(PAIR).sees(primary(), down_standby())
+    for _ in range(4):
+        cluster.answered(Restart, Restarted(WORDS))
+        cluster.sees(primary(), down_standby(uptime_s=10.0), after=30)
+        assert restarted_nodes(cluster) == [(PG2, False)]
+
+
 def test_successful_restarts_are_not_limited_and_leave_no_record():
     cluster = healthy_cluster(PAIR)
     for _ in range(5):
