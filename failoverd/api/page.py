@@ -32,7 +32,7 @@ from failoverd.observability.incident_text import HISTORY, history_row, what_hap
 from failoverd.observability.node_table import node_columns, node_row
 from failoverd.observability.problems.problem import Level
 from failoverd.observability.status_notes import end_to_end_notes, node_notes, read_routing_notes
-from failoverd.observability.step_lines import shell_line, steps_heading
+from failoverd.observability.step_lines import all_steps, shell_line, steps_heading
 from failoverd.text import size, span
 
 HEADING_COLUMNS, TEXT_COLUMNS = 76, 104
@@ -248,7 +248,7 @@ def _leadership(leadership: LeadershipSummary | None) -> Iterator[str]:
 
 def _problem_box(status: Status) -> Iterator[str]:
     """Yield the steps that an operator must take, if there are any."""
-    if steps := status.get("next_steps"):
+    if steps := all_steps(status):
         heading = escape(steps_heading(status) or "What to do")
         items = "".join(_step(number, step) for number, step in enumerate(steps, start=1))
         yield f'<div class="box" role="alert"><strong>{heading}</strong><ol>{items}</ol></div>'

@@ -21,6 +21,8 @@ def status_screen(status: Status) -> str:
     columns = node_columns([status])
     nodes = table([columns, *(node_row(*item, columns) for item in status["nodes"].items())])
     lines = [f"{status['cluster']}: {now}", *to_do_lines(status), *filter(None, [forecast])]
+    activity = status.get("activity", "")
+    lines += [activity] if activity not in " ".join([*lines, *status.get("details", ())]) else []
     lines += [*status.get("details", ()), "", *(f"  {line}" for line in nodes)]
     lines += [
         *_changed_node_lines(status),
@@ -116,9 +118,15 @@ def _changed_node_lines(status: Status) -> list[str]:
 
     An example of such a change is a new data directory.
     """
+    has_step = {step["node"] for step in status.get("repair_steps", ())}
+
+    def advice(name: str) -> str:
+        command = f"failoverd accept {shell_word(name)}"
+        return "" if name in has_step else f" If that change is intended, run: {command}"
+
     return [
-        f"  {name}: {' and '.join(changed.values())}. failoverd will not act on this node. If that"
-        f" change is intended, run: failoverd accept {shell_word(name)}"
+        f"  {name}: {' and '.join(changed.values())}. failoverd will not act on this node."
+        + advice(name)
         for name, node in status["nodes"].items()
         if (changed := node["changed"])
         if "host_key" in changed or not node["awaits_upgrade"]

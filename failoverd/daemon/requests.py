@@ -85,7 +85,8 @@ class Requests:
         await supervisor.replication_password.update()
         await asyncio.gather(readiness.look_now(), supervisor.end_to_end.look_now())
         readiness.judge()
-        return latest_readiness(monitored.health, clock.monotonic())
+        option = f" --cluster {cluster}" if len(self._monitored) > 1 else ""
+        return latest_readiness(monitored.health, clock.monotonic(), option)
 
     async def diff(self, cluster: str) -> Differences:
         """Compare each standby with the primary now."""

@@ -222,7 +222,7 @@ class BlockedStatus(TypedDict):
 
 
 class NextStepStatus(TypedDict):
-    """One of the steps that bring the writes back (core/reporting/next_steps.py)."""
+    """One of the steps that an operator must take (core/reporting/next_steps.py)."""
 
     action: str
     preface: NotRequired[str]
@@ -703,6 +703,10 @@ class Status(TypedDict):
     obstacle: str
     offered_commands: list[OfferedCommand]
     next_steps: NotRequired[list[NextStepStatus]]
+    repair_steps: NotRequired[list[NextStepStatus]]
+    """The steps back to a protected cluster. There are none while there are `next_steps`."""
+    activity: NotRequired[str]
+    """What failoverd is doing or waiting for, if the verdict is not `well`."""
     incident: ActiveIncident | None
     split_brain: int | None
     scheduled: ScheduledSwitchover | None

@@ -35,12 +35,13 @@ from failoverd.observability.incident_summary import (
     SPLIT_BRAIN,
     UPGRADED,
 )
-from failoverd.text import listed, shell_word
+from failoverd.text import listed
 
 ACKNOWLEDGE = (
     "Automatic failovers are limited until `failover.cooldown` has passed. `failoverd status` says"
     " what would happen now, and `failoverd ack` lifts the limit."
 )
+_WAY_BACK = "Run `failoverd status` for the way to bring it back."
 
 
 def next_steps(head: IncidentSummary, records: TimedEntries) -> list[str]:
@@ -172,19 +173,14 @@ def _manual_step(step: StepDone, old: str, new: str, records: TimedEntries) -> s
             others = listed(other_standbys(records, old), "the other standbys")
             return (
                 f"Check in `failoverd status` that {new} is streaming to {others}. If a standby"
-                " cannot follow it, run `failoverd rejoin` with its name."
+                " cannot follow it, the status has the next step."
             )
         case ProcedureStep.REJOIN if missing_data(records):
-            return f"Do not start {old} by hand. Once the data is saved: `failoverd rebuild {old}`."
+            return f"Do not start {old} by hand. Save its data first. {_WAY_BACK}"
         case ProcedureStep.REJOIN if any(entry.leaves_hold for _, entry in records):
-            return (
-                f"Do not start {old} by hand. Run `failoverd status` for the way to bring it back."
-            )
+            return f"Do not start {old} by hand. {_WAY_BACK}"
         case ProcedureStep.REJOIN if any(entry.lacks_data_directory for _, entry in records):
-            return (
-                f"Mount the data directory of {old}, but do not start it by hand. If the data is"
-                f" lost, run `failoverd rebuild {shell_word(old)}`."
-            )
+            return f"Mount the data directory of {old}, but do not start it by hand. {_WAY_BACK}"
         case ProcedureStep.REJOIN if any(
             entry.is_host_shutdown and entry.trigger == "switchover" for _, entry in records
         ):
@@ -195,8 +191,7 @@ def _manual_step(step: StepDone, old: str, new: str, records: TimedEntries) -> s
             return (
                 f"Do not start {old} by hand or remove a `standby.signal` from it{risk}."
                 f" {_boot_warning(records, old)} By default, it rejoins by itself."
-                " If `failoverd status` says that it will not, run"
-                f" `failoverd rejoin {shell_word(old)}`."
+                " Otherwise `failoverd status` has the next step."
             )
         case _:
             return ""

@@ -15,13 +15,13 @@ from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.core.diagnosis.node_identity import changed_identity
 from failoverd.core.diagnosis.replay import backlog_bytes, backlog_sentence
 from failoverd.core.diagnosis.signs_of_life import last_heard_by
-from failoverd.core.facts.cluster import GateState, NodeReport, ServerFacts, Slot
+from failoverd.core.facts.cluster import SILENT, GateState, NodeReport, Outcome, ServerFacts, Slot
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.facts.safeguards import GATE_PARTS
 from failoverd.core.facts.values import NodeName, Now
 from failoverd.core.failover.crash_restart_safety import down_facts, why_not_restart
 from failoverd.core.policy import Policy
-from failoverd.core.reporting.advice import way_back
+from failoverd.core.reporting.advice import why_node_is_out
 from failoverd.core.reporting.pending_effects import pending_maintenance
 from failoverd.core.reporting.recovery import Hold, hold_of, hold_text
 from failoverd.core.routing.health import is_synchronous
@@ -115,7 +115,7 @@ def node_status(
         "job": str(job.job) if job is not None else "ok",
         "being_replaced": machine.incident is not None and name == machine.memory.primary,
         "job_detail": job.detail if job is not None else "",
-        "way_back": "" if needs_setup else way_back(machine, name, policy),
+        "way_back": "" if needs_setup else why_node_is_out(machine, name, policy),
         "rejoin_in_s": _rejoin_in_s(job, machine, now) if report.host.look.ok else None,
         "progress": _progress(job),
         "last_rebuild": _last_rebuild(name, machine),
@@ -146,6 +146,8 @@ def _boot_warning(report: NodeReport, job: NodeJob | None, hold: Hold | None) ->
         return ""  # It is about to rejoin, or no probe has looked for its guard yet.
     if hold is None or hold is Hold.STANDBY_SIGNAL or report.heard:
         return ""
+    if hold is Hold.START_GATE and report.host.look.outcome not in (*SILENT, Outcome.NOT_TRIED):
+        return ""  # The host has booted, and may be another than the one whose gate was seen.
     return hold_text(report.name, hold)
 
 

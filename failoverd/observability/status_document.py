@@ -103,10 +103,16 @@ def readiness_document(
     }
 
 
-def latest_readiness(health: ClusterHealth, now: Instant) -> Readiness:
+def latest_readiness(health: ClusterHealth, now: Instant, cluster_option: str = "") -> Readiness:
     """Return the most recent results of the readiness checks, even if they are outdated."""
     ago_s = None if health.checked_at is None else round(now - health.checked_at, 1)
-    return readiness_document(health.checks, health.objectives, ago_s)
+    checks = tuple(
+        replace(check, fixes=tuple(fix.with_option(cluster_option) for fix in check.fixes))
+        if cluster_option and check.fixes
+        else check
+        for check in health.checks
+    )
+    return readiness_document(checks, health.objectives, ago_s)
 
 
 def changes(before: tuple[Check, ...], after: tuple[Check, ...]) -> list[tuple[Verdict, str]]:
@@ -193,6 +199,8 @@ def status_document(  # noqa: PLR0913 - the last four are optional
         ),
         "obstacle": verdict.way_out.obstacle,
         "next_steps": list(map(step_document, verdict.way_out.steps)) if leads else [],
+        "repair_steps": list(map(step_document, verdict.way_back.steps)) if leads else [],
+        "activity": verdict.way_back.activity,
         "offered_commands": ongoing.offered.document(machine, now.monotonic),
         "incident": _incident(machine),
         "split_brain": machine.split_brain or None,
@@ -218,13 +226,14 @@ def status_document(  # noqa: PLR0913 - the last four are optional
         document["sites"] = {
             loss.site: {"survived": loss.is_survived, "sentence": loss.sentence} for loss in losses
         }
+    option = f" --cluster {name}" if is_one_of_several else ""
     if checks is None:
         document["readiness"] = readiness_document((), (), None)
     elif checks:
-        document["readiness"] = latest_readiness(health, now.monotonic)
+        document["readiness"] = latest_readiness(health, now.monotonic, option)
     if is_one_of_several:
         document["next_steps"] = for_cluster(document["next_steps"], name)
-    option = f" --cluster {name}" if is_one_of_several else ""
+        document["repair_steps"] = for_cluster(document["repair_steps"], name)
     document["verdict"] = verdict_document(verdict, option)
     lines = headline(document, now.wall, is_balanced=is_balanced(machine))
     document["headline"], document["details"] = lines

@@ -8,6 +8,7 @@ from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.facts.sync_guarantee import clear_setting_command
 from failoverd.observability.documents import Status
 from failoverd.observability.progress import progress_bar
+from failoverd.observability.step_lines import all_steps
 from failoverd.text import as_sentence, capital, size
 
 
@@ -98,7 +99,9 @@ _RESTART_NOTES = {
 
 def _has_command_for(status: Status, node: str) -> bool:
     """Return whether a step has a command for the node, so that no note may offer another."""
-    return any(step["node"] == node and step["command"] for step in status.get("next_steps", ()))
+    if any(step["node"] == node for step in status.get("repair_steps", ())):
+        return True
+    return any(step["node"] == node and step["command"] for step in all_steps(status))
 
 
 def read_routing_notes(status: Status) -> list[str]:

@@ -74,10 +74,15 @@ def steps_heading(status: Status) -> str:
     return f"This outage was announced{means}. If you want the writes back now:"
 
 
+def all_steps(status: Status) -> list[NextStepStatus]:
+    """Return the steps that bring the writes back, or else those back to a protected cluster."""
+    return status.get("next_steps") or status.get("repair_steps", [])
+
+
 def to_do_lines(status: Status) -> list[str]:
     """Return the lines that tell the operator what to do, if anything."""
-    steps = status.get("next_steps")
-    if steps is None:
+    steps = all_steps(status)
+    if "next_steps" not in status:
         steps = list(map(step_document, _steps_of_older_daemon(status)))
     return list(filter(None, [steps_heading(status), *step_lines(steps)]))
 

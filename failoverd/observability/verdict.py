@@ -11,23 +11,28 @@ from dataclasses import dataclass, field, replace
 from failoverd.core.facts.values import Now
 from failoverd.core.failover.preview import FailoverPreview
 from failoverd.core.policy import Policy
-from failoverd.core.reporting.next_steps import WayOut
+from failoverd.core.reporting.next_steps import Action, NextStep, WayOut
+from failoverd.core.reporting.way_back import WayBack, way_back
 from failoverd.core.state.machine import Machine
 from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.problems import planned
 from failoverd.observability.problems.checks import FailedChecks
 from failoverd.observability.problems.further import VerdictFacts, add_further_problems
-from failoverd.observability.problems.leading import leading_problems
+from failoverd.observability.problems.leading import has_working_primary, leading_problems
 from failoverd.observability.problems.problem import Kind, Level, Problem
 
 LASTING_S = 10.0
 """How long a problem must last to be notified, and a block or an outage to need an operator."""
+
+_CHECK = NextStep(Action.COMMAND, "See the cause and its fix.", command="failoverd check")
+_FOLLOW_DETAILS = replace(_CHECK, summary="Apply the fix below, and verify it.")
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterVerdict:
     problems: tuple[Problem, ...] = ()
     way_out: WayOut = field(default_factory=WayOut)
+    way_back: WayBack = field(default_factory=WayBack)
 
     @property
     def level(self) -> Level:
@@ -67,4 +72,22 @@ def judge(
         problems = [replace(problem, hint="") for problem in problems]
     lead = problems[0] if problems and way.obstacle else None
     problems.sort(key=lambda p: (-p.level.rank, not (p.needs_operator or p is lead)))
-    return ClusterVerdict(tuple(problems), way)
+    if way.steps or not problems:
+        return ClusterVerdict(tuple(problems), way)
+    back = _completed(way_back(machine, now, policy), problems, machine)
+    return ClusterVerdict(tuple(problems), way, back)
+
+
+def _completed(back: WayBack, problems: list[Problem], machine: Machine) -> WayBack:
+    """Make sure that there is a step or an activity, also for a problem that no plan covers."""
+    if back.steps or back.activity:
+        return back
+    if not has_working_primary(machine) or machine.hold is not None:
+        return WayBack(activity=problems[0].sentence)  # The state says what comes next.
+    unplanned = [problem for problem in problems if problem.level is not Level.PENDING]
+    in_hand = [problem for problem in problems if problem.is_in_hand]
+    if in_hand or not unplanned:
+        return WayBack(activity=(in_hand or problems)[0].sentence)
+    if any(problem.hint or problem.needs_operator for problem in unplanned):
+        return WayBack((_FOLLOW_DETAILS,))
+    return WayBack((_CHECK,))

@@ -68,7 +68,8 @@ class WriteWatch:
     def stepped(self, machine: Machine, now: Instant, hangs_since: Instant | None) -> None:
         """Collect the evidence. `hangs_since` is set while the primary's commits hang."""
         commits_hang = hangs_since is not None
-        evidence = [*_acceptances(machine, commits_hang=commits_hang), *self._follow_wal(machine)]
+        may_hang = commits_hang or _may_hang_since_promotion(machine, self._refused_since)
+        evidence = [*_acceptances(machine, commits_hang=may_hang), *self._follow_wal(machine)]
         evidence += self._follow_confirmation(machine)
         if self._accepted_at is None:
             self._accepted_at = max(evidence, default=now)
@@ -163,6 +164,14 @@ def _acceptances(machine: Machine, *, commits_hang: bool) -> Iterator[Instant]:
             yield report.began_at
         elif report.write.ok:
             yield report.write.began_at
+
+
+def _may_hang_since_promotion(machine: Machine, refused_since: Instant | None) -> bool:
+    """Return whether the end of an outage must await a commit, because the first one may wait."""
+    state = machine.state
+    is_blocked = isinstance(state, Settling) and state.confirmed.sync_blocked
+    is_blocked = is_blocked or machine.diagnosis is Diagnosis.SYNC_BLOCKED
+    return refused_since is not None and is_blocked
 
 
 def _is_refusing(machine: Machine, *, commits_hang: bool) -> bool:

@@ -23,6 +23,7 @@ from failoverd.core.reconcile.rejoins import (
 )
 from failoverd.core.reconcile.site_coverage import site_losses
 from failoverd.core.reporting.synchronous import keeper_fix, keeper_report, way_to_release_commits
+from failoverd.core.reporting.way_back import refused_commands
 from failoverd.core.reporting.way_out import way_out
 from failoverd.core.state.events import OperatorFailover
 from failoverd.core.state.jobs import Job
@@ -41,7 +42,8 @@ def survey_of(
     host_loss = coverage(machine, now, policy).host_loss
     # Without a running daemon the dead-man switch is never armed, so the response to a lost host
     # cannot be predicted.
-    is_predictable = findings.own.in_daemon or policy.dead_man is None
+    is_in_daemon = findings.own.in_daemon
+    is_predictable = is_in_daemon or policy.dead_man is None
     is_arming = _is_arming_pending(machine, now, policy)
     way = way_out(machine, now, policy)
     is_order = bool(way.steps) and isinstance(way.steps[0].event, OperatorFailover)
@@ -98,6 +100,7 @@ def survey_of(
         awaiting_upgrade=frozenset(filter(machine.awaits_upgrade, policy.nodes)),
         to_add_again=frozenset(filter(machine.must_be_added_again, policy.nodes)),
         held_back=frozenset(node for node, job in machine.jobs.items() if is_held_back(job)),
+        refused_commands=refused_commands(machine, policy) if is_in_daemon else frozenset(),
         to_do=way.advice if is_stuck and not by_hand else "",
         by_hand=by_hand,
         obstacles=preview.obstacles,

@@ -15,6 +15,7 @@ from failoverd.core.state.states import name_of
 from failoverd.daemon.journaled_machine import EffectsToStart, StepDone
 from tests.sim.ending.host_loss import lose_host, with_host_losses
 from tests.sim.ending.oracle import Oracle
+from tests.sim.ending.ways_back import WaysBack
 from tests.sim.ending.ways_out import WaysOut
 from tests.sim.faults.catalog import Stage, inject, inject_at_step, over_at
 from tests.sim.invariants.budget import BudgetChecks
@@ -227,14 +228,17 @@ class Simulation:
                 is_behind = len(self.world.logical.consumed) + 10 < written
                 self.kernel.run_until(self.kernel.now + (AWAY_LIMIT_S if is_behind else 0) + 5.0)
                 self.invariants.slots.check_outcome(self.daemons[0])
+            outcome.event_times, outcome.failovers = ending.event_times(), self.invariants.failovers
+            if self.plan.follows_way_back:
+                WaysBack(rest, self.oracle).finish()
         except AssertionError as broken:
             outcome.broken = str(broken) or repr(broken)
         except Exception as bug:  # noqa: BLE001  # any exception would crash the daemon
             outcome.broken = f"{type(bug).__name__}: {bug}"
         self.close()
-        outcome.event_times = ending.event_times()
+        if outcome.broken:
+            outcome.event_times, outcome.failovers = ending.event_times(), self.invariants.failovers
         outcome.story = self.world.story
-        outcome.failovers = self.invariants.failovers
         outcome.seconds = self.kernel.now
         outcome.turns = sum(d.turns for d in self.daemons)
         outcome.states = self.invariants.states
@@ -244,7 +248,7 @@ class Simulation:
 
 def runs_of(seed: int) -> list[Outcome]:
     """Run the seed's plan. Unless that breaks a rule, run it again with hosts lost for good."""
-    repaired = run_plan(plan_of(seed))
+    repaired = run_plan(replace(plan_of(seed), follows_way_back=True))
     if repaired.broken or not repaired.event_times:
         return [repaired]
     return [repaired, run_plan(with_host_losses(repaired.plan, repaired.event_times))]

@@ -25,10 +25,14 @@ def as_command(command: events.Command) -> str:
             return "failoverd ack"
         case events.OperatorResume():
             return "failoverd resume"
-        case events.OperatorRelaxes():
-            return "failoverd relax --for 1h"
+        case events.OperatorRelaxes(until=until):
+            return f"failoverd relax {'--cancel' if until is None else '--for 1h'}"
         case events.OperatorRejoins(node=node):
             return f"failoverd rejoin {shell_word(node)}"
+        case events.OperatorRebuilds(node=node):
+            return f"failoverd rebuild {shell_word(node)}"
+        case events.OperatorAccepts(node=node):
+            return f"failoverd accept {shell_word(node)}"
         case events.OperatorFences(node=node):
             return f"failoverd fence {shell_word(node)}"
         case events.OperatorUnfences(node=node):

@@ -71,3 +71,10 @@ def has_unknown_upstream(view: ClusterView, node: NodeName, policy: Policy) -> b
     if server is None or not _waits_for_wal(server):
         return False
     return policy.node_at(server.upstream_host, server.upstream_port) in (None, node)
+
+
+def lacks_upstream(server: ServerFacts) -> bool:
+    """Return whether a standby's primary_conninfo names no host, although it is not frozen."""
+    is_frozen = server.primary_slot_name.startswith(FROZEN_SLOT)
+    is_idle = server.in_recovery and server.receiver_readable and server.receiver is None
+    return is_idle and not (server.upstream_host or is_frozen)

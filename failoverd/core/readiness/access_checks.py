@@ -209,6 +209,16 @@ def _is_behind_firewalld(survey: Survey, node: NodeName, look: Look) -> bool:
     )
 
 
+def _grants_fix(survey: Survey, node: NodeName) -> Fix:
+    primary = survey.primary
+    is_lost = primary is None or _is_unresponsive(survey, primary)
+    return here(
+        "failoverd grants --password-file /etc/failoverd/password",
+        f"run the SQL that this prints in psql on {'the next primary' if is_lost else primary};"
+        f" also check the sql section and pg_hba.conf on {node}",
+    )
+
+
 def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
     """Choose a fix for a failed SQL probe, based on the server's response, if any."""
     refused = _NO_ENTRY.search(look.detail)
@@ -226,12 +236,7 @@ def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
         listing = 'ls -ld "$PGDATA" "$PGDATA"/global; df -h "$PGDATA"'
         return as_postgres(node, listing, "repair its disk, or the owner and mode of its files")
     if look.outcome is Outcome.MISCONFIGURED:
-        primary = survey.primary or "the primary"
-        return here(
-            "failoverd grants --password-file /etc/failoverd/password",
-            f"run the SQL that this prints in psql on {primary}; also check the sql section and"
-            f" pg_hba.conf on {node}",
-        )
+        return _grants_fix(survey, node)
     if _is_behind_firewalld(survey, node, look):
         return open_port(node, survey.policy.nodes[node].port)
     if look.code == LOCK_NOT_AVAILABLE or survey.view.report(node).logins_wait:
@@ -326,6 +331,8 @@ def ssh_login(survey: Survey, node: NodeName) -> Check | None:
     if look.code == NO_DATA_DIR:
         return _without_data_directory(survey, node, f"SSH works, but the host has {look.detail}")
     message = _describe_failure("SSH", look)
+    if node in survey.rebuilding and look.outcome is Outcome.REJECTED:
+        return not_known(message)  # Its data directory is incomplete until the copy has ended.
     if look.outcome is Outcome.OUR_FAULT:
         return fails(message, OURS)
     return fails(message, _login_fix(survey, node, look))

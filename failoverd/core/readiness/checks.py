@@ -47,7 +47,17 @@ def run_checks(survey: Survey) -> tuple[Check, ...]:
     """Run every check that applies, in table order."""
     checks = tuple(check for row in ROWS for check in _results(row, survey))
     checks = tuple(replace(check, fixes=owners_fixes(check.fixes, survey)) for check in checks)
+    checks = tuple(_without_refused_fixes(check, survey) for check in checks)
     return tuple(_excuse(check, survey) for check in _downgrade(checks, survey))
+
+
+def _without_refused_fixes(check: Check, survey: Survey) -> Check:
+    """Refer to the steps of the status instead of a command that would not work now."""
+    if survey.refused_commands.isdisjoint(fix.command for fix in check.fixes):
+        return check
+    instead = here("failoverd status", "it shows the next step")
+    fixes = (instead if fix.command in survey.refused_commands else fix for fix in check.fixes)
+    return replace(check, fixes=tuple(dict.fromkeys(fixes)))
 
 
 def _excuse(check: Check, survey: Survey) -> Check:

@@ -10,6 +10,8 @@ from dataclasses import dataclass, field, replace
 from failoverd.core.facts.values import NodeName
 from failoverd.text import shell_word
 
+_OPERATORS = frozenset("#;&|>\n")
+
 
 @dataclass(frozen=True, slots=True)
 class Fix:
@@ -24,6 +26,12 @@ class Fix:
     """The rule that the command is to put into pg_hba.conf, if it edits that file."""
     is_setups: bool = field(default=False, compare=False)
     """Whether `failoverd setup` makes an equivalent change."""
+
+    def with_option(self, option: str) -> Fix:
+        """Return the fix with `option` appended, if it is a single failoverd command."""
+        program = self.command.partition(" ")[0]
+        is_own = not self.node and program == "failoverd" and _OPERATORS.isdisjoint(self.command)
+        return replace(self, command=f"{self.command}{option}") if is_own else self
 
     def __str__(self) -> str:
         """Format the fix for pasting into a shell, with any explanation as a comment."""

@@ -441,6 +441,8 @@ class Survey:
     rebuilding: frozenset[NodeName] = frozenset()
     failed_rebuilds: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
     """The nodes that are out of the cluster because their copy has failed, each with the error."""
+    refused_commands: frozenset[str] = frozenset()
+    """The command lines for a node that the daemon would refuse now, or that need a lost host."""
     to_do: str = ""
     """The action that `failoverd status` asks for while a failover is blocked, if any."""
     by_hand: str = ""

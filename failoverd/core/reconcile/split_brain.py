@@ -80,6 +80,8 @@ def measure_divergence_effects(machine: Machine) -> Iterator[MeasureDivergence]:
         if server is not None and server.in_recovery and server.timeline == other_timeline:
             continue  # It is a standby now, so its WAL on that timeline came from the other node.
         is_rebuilt = node in machine.jobs and machine.jobs[node].rebuild is not None
+        if is_rebuilt and machine.jobs[node].begun:
+            continue  # Its directory may already hold the copy, such as an older backup.
         was_standby = is_rebuilt or facts.control_state in _IN_RECOVERY
         if was_standby and timeline_of(machine, node) == other_timeline:
             continue  # It is such a standby, and has been stopped.

@@ -1,31 +1,26 @@
-"""Tell operators what to expect of an unhealthy primary, and how a node comes back as a standby.
+"""Tell operators what to expect of an unhealthy primary, and why a node is out of service.
 
-The steps that end an outage are in way_out.py.
+The steps to take are in way_out.py and way_back.py.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from failoverd.core.commands.operator_commands import command_refusal
-from failoverd.core.commands.rebuild import missing_data_text
 from failoverd.core.diagnosis.commit_stall import has_fit_standby
 from failoverd.core.diagnosis.diagnosis import FINE, GONE, ROW_OF, Diagnosis, FailsOver
 from failoverd.core.diagnosis.starting_standby import is_replay_stuck, start_obstacle
-from failoverd.core.diagnosis.stranded import has_unknown_upstream, is_stalled
-from failoverd.core.facts.cluster import ServerFacts
-from failoverd.core.facts.reserved_names import FROZEN_SLOT
+from failoverd.core.diagnosis.stranded import has_unknown_upstream, is_stalled, lacks_upstream
 from failoverd.core.facts.values import NodeName, Now
 from failoverd.core.failover.preview import FailoverPreview
 from failoverd.core.failover.stalled_primary import time_to_failover_s, was_repeated
 from failoverd.core.policy import Choice, Policy, RejoinChoice
 from failoverd.core.reconcile.crash_restarts import is_restarting_primary
-from failoverd.core.reconcile.rejoins import LEFT_OUT, is_held_back, rejoins_by_itself
-from failoverd.core.state import events
+from failoverd.core.reconcile.rejoins import LEFT_OUT, rejoins_by_itself
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Suspect
-from failoverd.text import as_sentence, capital, shell_word, span
+from failoverd.text import as_sentence, shell_word, span
 
 _UNDECIDED = (Diagnosis.BLIND, Diagnosis.MISCONFIGURED, Diagnosis.PARTITIONED, Diagnosis.UNCLEAR)
 """The diagnoses of a primary that failoverd itself has seen neither running nor failed."""
@@ -116,65 +111,44 @@ def _why_not_automatic(condition: FailsOver, machine: Machine, policy: Policy) -
     return "failover.max_commit_stall is not set" if lacks_rule else f"failover.{key} is wait"
 
 
-def way_back(machine: Machine, node: NodeName, policy: Policy) -> str:
-    """Return what an operator must know or do to bring a node back as a standby, or ""."""
+def why_node_is_out(machine: Machine, node: NodeName, policy: Policy) -> str:
+    """Return what an operator must know about a node that is no streaming standby, or ""."""
     report, job, name = machine.view.report(node), machine.jobs.get(node), shell_word(node)
     if node == machine.memory.primary or (job is not None and job.job is Job.REJOINING):
         return ""
     if report.lacks_data_directory:
-        return missing_data_text(report)
+        return f"{node} has {report.host.look.detail}."
     lines, count = list(_why_not_streaming(machine, node, policy)), machine.divergences.get(node)
-    if job is None or job.job not in LEFT_OUT or machine.memory.may_have_lost_commits(node):
-        return "\n".join(lines)
     commits = count.divergence if count and count.divergence and count.divergence.commits else None
-    if node in machine.memory.maintenance:
-        if commits and policy.rejoin is RejoinChoice.AUTO:
-            lines.append(f"{commits.sentence}. It is rewound when its maintenance ends.")
-    elif not rejoins_by_itself(machine, node, policy):
-        if job.is_stranded:
-            lines.append(f"To copy it again: failoverd rebuild {name}")
-        elif policy.rejoin is not RejoinChoice.AUTO and policy.can_rejoin and not is_held_back(job):
-            lines += [f"{commits.sentence}, which a rejoin discards."] if commits else []
-            lines.append(f"{node} waits for your command: failoverd rejoin {name}")
-    elif job.failures:
-        command = "rebuild" if job.is_stranded else "rejoin"
-        lines.append(f"To try again at once, after fixing the cause: failoverd {command} {name}")
-    elif commits:
+    is_left_out = job is not None and job.job in LEFT_OUT and not job.failures
+    if not (commits and is_left_out) or machine.memory.may_have_lost_commits(node):
+        return "\n".join(lines)
+    if node in machine.memory.maintenance and policy.rejoin is RejoinChoice.AUTO:
+        lines.append(f"{commits.sentence}. It is rewound when its maintenance ends.")
+    elif rejoins_by_itself(machine, node, policy):
         lines.append(
             f"{commits.sentence}. To put off its rewind and inspect that data (docs/recovery.md):"
             f" failoverd maintenance on {name}"
         )
+    else:
+        lines.append(f"{commits.sentence}, which a rejoin discards.")
     return "\n".join(lines)
 
 
 def _why_not_streaming(machine: Machine, node: NodeName, policy: Policy) -> Iterator[str]:
-    """Yield why a running standby does not stream, and a command if failoverd will not help it."""
+    """Yield why a running standby does not stream."""
     report, job = machine.view.report(node), machine.jobs.get(node)
-    server, facts, command = report.server, report.host.facts, ""
-    rejoin = f"failoverd rejoin {shell_word(node)}"
+    server, facts = report.server, report.host.facts
     if is_stalled(server) and facts is not None and facts.last_error:
         yield f"The last error in the log of {node} is {facts.last_error}"
     if (job is not None and job.job in LEFT_OUT) or node in machine.memory.forked:
         return
     if obstacle := start_obstacle(report, machine.memory.installations.get(node)):
         yield as_sentence(f"{node} {obstacle.problem}")
-        command = f"{capital(obstacle.condition)}: {obstacle.command}"
     elif server is not None and has_unknown_upstream(machine.view, node, policy):
         address = f"{server.upstream_host}:{server.upstream_port}"
         yield f"{node} tries to stream from {address}, which is no other node's configured address."
-        command = "" if job else f"To make it follow the primary: {rejoin}"
-    elif server is not None and server.in_recovery and job is None and _lacks_upstream(server):
+    elif server is not None and job is None and lacks_upstream(server):
         yield f"The primary_conninfo of {node} names no host."
-        command = f"To make it follow the primary: {rejoin}"
     elif job is None and is_replay_stuck(report, machine.memory):
         yield f"{node} neither replays WAL nor tries to stream. Its restore_command may be hanging."
-        command = f"If so, repair the archive, or restart the standby without it: {rejoin}"
-    is_accepted = not command_refusal(machine, events.OperatorRejoins("", node), policy)
-    if command and is_accepted and machine.writers:  # Each command needs a primary to follow.
-        yield command
-
-
-def _lacks_upstream(server: ServerFacts) -> bool:
-    is_frozen = server.primary_slot_name.startswith(FROZEN_SLOT)
-    is_idle = server.receiver_readable and server.receiver is None
-    return is_idle and not (server.upstream_host or is_frozen)

@@ -31,7 +31,6 @@ from failoverd.core.reporting.journal_entry import EntryKind
 from failoverd.core.reporting.lock_wait import lock_wait_text, new_lock_wait
 from failoverd.core.reporting.message import Message
 from failoverd.core.reporting.recovery import restart_results
-from failoverd.core.reporting.restore import fork_choices
 from failoverd.core.reporting.rolling_restart import step_text
 from failoverd.core.reporting.sentences import diagnosis_message, shows_reason, state_change_message
 from failoverd.core.reporting.way_out import advice_for_block, way_out_of_block
@@ -258,7 +257,7 @@ def threats_to_data(step: StepFacts) -> Messages:
         Message(
             f"{node} {why}.",
             "It will not be promoted automatically.",
-            " ".join(["choose a history.", *fork_choices(after, node)]),
+            "choose a history. For the commands: failoverd status",
         )
         for node, why in sorted(after.memory.forked.items())
         if node not in before.memory.forked and node not in after.promotion_requested

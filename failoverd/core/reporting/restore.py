@@ -7,12 +7,10 @@ from collections.abc import Iterator
 from failoverd.core.commands.restore import (
     finishing_command,
     goes_back,
-    is_choice_of_history,
     returning_step,
     why_not_to_release,
 )
 from failoverd.core.facts.cluster import GateState, Outcome
-from failoverd.core.facts.values import NodeName
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.hold import has_responder, hold_obstacles
 from failoverd.core.reconcile.repointing import RECONNECT_S
@@ -20,7 +18,7 @@ from failoverd.core.reporting.next_steps import WayOut
 from failoverd.core.state.events import OperatorFailover, OperatorVouches
 from failoverd.core.state.hold import HoldPhase, HoldPurpose, PrimaryHold
 from failoverd.core.state.machine import Machine
-from failoverd.text import listed, shell_word, size
+from failoverd.text import listed, size
 
 
 def restore_text(machine: Machine) -> str:
@@ -37,21 +35,6 @@ def restore_text(machine: Machine) -> str:
             amount = size(standby.received_lsn - restore.branch)
             sentences.append(f"{node} has {amount} of later WAL.")
     return " ".join(sentences)
-
-
-def fork_choices(machine: Machine, node: NodeName) -> list[str]:
-    """Return one line for each history that can be kept, with the command that keeps it."""
-    primary, name = machine.memory.primary or "the primary", shell_word(node)
-    keep = f"To keep the data of {primary}, and copy {node} again: failoverd"
-    if machine.must_be_added_again(node):
-        return [f"To copy {node} again, as in docs/major-upgrade.md: failoverd add {name}"]
-    instead = f"To keep the data of {node} instead: failoverd"
-    if machine.memory.restore is not None:
-        back = [] if machine.kept_out(node) else [f"{instead} failover --to {name}"]
-        return [f"{keep} adopt {shell_word(primary)}", *back]
-    back = [f"{instead} adopt {name}"] if is_choice_of_history(machine, node) else []
-    is_readable = machine.view.report(node).host.look.outcome is not Outcome.REJECTED
-    return [f"{keep} {'rejoin' if is_readable else 'rebuild'} {name}", *back]
 
 
 def pending_hold(machine: Machine, policy: Policy) -> Iterator[str]:
@@ -110,10 +93,9 @@ def hold_lines(
     """
     if waiting := "; ".join(pending_hold(machine, policy)):
         return [f"Waiting: {waiting}."]
-    lines = [
-        restore_text(machine),
-        f"Once {hold.node} runs with the right data: {finishing_command(hold)}{suffix}",
-    ]
+    finish, lines = finishing_command(hold), [restore_text(machine)]
+    if all(step.command != finish for step in way.steps):
+        lines.append(f"Once {hold.node} runs with the right data: {finish}{suffix}")
     if _abandons_restore(machine, hold, way):
         warning = "Promoting a standby abandons the restore."
         lines.insert(1, f"{warning} To finish it, bring {hold.node} back.")

@@ -81,6 +81,12 @@ def repair_ssh(plan: StepPlan, node: NodeName) -> StepPlan:
 def repair_login(plan: StepPlan, node: NodeName) -> StepPlan:
     report = plan.machine.view.report(node)
     detail = error_detail(report.fresh.detail or report.held.detail or report.write.detail)
+    if node != plan.primary and not survives(plan.machine, plan.primary):
+        detail = (
+            f"{detail} A standby cannot change a role. If that is needed, make sure that"
+            f" {plan.primary} is off, and promote {node} by hand (docs/operation.md), which loses"
+            f" the commits that {node} lacks."
+        ).lstrip()
     summary = f"Repair failoverd's SQL access to {node}. `failoverd check` shows how."
     step = NextStep(Action.REPAIR_ACCESS, summary, node, detail=detail)
     return plan.then(f"failoverd has no SQL access to {node}", step)

@@ -39,7 +39,9 @@ def with_receivers(plan: StepPlan, node: NodeName, *, can_be_followed: bool = Tr
     left = {n for n in policy.nodes if n != node and can_be_followed and _would_stream(plan, n)}
     if is_strict(machine, policy):
         keeper = machine.keeper_seen
-        left |= {KEEPER} if keeper and keeper.state is not KeeperState.FAILING else set()
+        is_refused = machine.view.is_replication_password_refused
+        is_usable = keeper and keeper.state is not KeeperState.FAILING and not is_refused
+        left |= {KEEPER} if is_usable else set()
         receivers = strict_receivers(policy, node)
         is_short = len(left.intersection(receivers)) < min(policy.synchronous_count, len(receivers))
     else:

@@ -66,6 +66,7 @@ from failoverd.core.reporting.takeover_steps import (
     has_fence_failed,
 )
 from failoverd.core.reporting.waiting_commit_steps import release_commits, with_receivers
+from failoverd.core.reporting.way_back import FINISH_ROTATION
 from failoverd.core.state import events
 from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.machine import Machine
@@ -193,7 +194,10 @@ def _while_serving(plan: StepPlan, *, commits_hang: bool) -> StepPlan:
         return plan
     if commits_hang:
         why = why_commits_wait(machine, plan.policy) or "too few synchronous standbys answer"
-        return release_commits(without_silent_successors(plan), why, primary)
+        plan = without_silent_successors(plan)
+        if machine.view.is_replication_password_refused and machine.primary_report.writable:
+            return plan.then("it refuses the replication password", FINISH_ROTATION)
+        return release_commits(plan, why, primary)
     return repair_running_primary(plan) if machine.diagnosis is Diagnosis.READ_ONLY else plan
 
 

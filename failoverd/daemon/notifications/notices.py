@@ -16,6 +16,7 @@ from failoverd.core.readiness.comparison.difference import Comparison
 from failoverd.core.readiness.end_to_end import HANDOVER_ANSWERS
 from failoverd.core.reporting.journal_entry import EntryKind, JournalEntry
 from failoverd.core.reporting.message import Message
+from failoverd.core.reporting.next_steps import Action
 from failoverd.core.reporting.pending_effects import pending_relax
 from failoverd.core.reporting.step_report import StepReport
 from failoverd.core.reporting.synchronous import keeper_fix
@@ -30,7 +31,6 @@ from failoverd.observability.headline import clock_time, outage_line, verdict_se
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.incident_text import account
 from failoverd.observability.ongoing_problems import KeeperWatch, Ongoing
-from failoverd.observability.problems.further import reinstall_command
 from failoverd.observability.problems.problem import Kind, Level
 from failoverd.observability.step_lines import for_cluster, step_document, step_lines
 from failoverd.observability.verdict import LASTING_S
@@ -210,11 +210,7 @@ def verdict_notice(status: Status, machine: Machine, at: WallTime) -> dict[str, 
     is_blocked = any(problem["kind"] == Kind.BLOCKED for problem in problems)
     details = (problem["detail"] for problem in problems)
     sentence = " ".join([outage_line(status), *verdict_sentences(status), *details])
-    advice = ""
-    if problems:
-        lacks_safeguard = problems[0]["kind"] == Kind.SAFEGUARD
-        command = reinstall_command(machine) if lacks_safeguard else "failoverd check"
-        advice = f"{command} --cluster {status['cluster']}"
+    advice = _first_command(status) if problems else ""
     message = _message(NoticeKind.BLOCKED if is_blocked else NoticeKind.VERDICT, sentence, advice)
     incident = None if machine.incident is None else machine.incident.epoch
     context = _context(status["cluster"], machine, None, incident, at)
@@ -224,6 +220,15 @@ def verdict_notice(status: Status, machine: Machine, at: WallTime) -> dict[str, 
     # During announced work, steps would read as a request to abandon it.
     is_excused = (outage := status["write_outage"]) is not None and outage["excused_by"]
     return _with_steps(message | context, [] if is_excused else status["next_steps"])
+
+
+def _first_command(status: Status) -> str:
+    """Return the first step back to a protected cluster if it is a command without a risk."""
+    option, command = f" --cluster {status['cluster']}", "failoverd check"
+    for step in status.get("repair_steps", [])[:1]:
+        is_plain = step["action"] == Action.COMMAND and not step["risk"]
+        command = step["command"].removesuffix(option) if is_plain else "failoverd status"
+    return command + option
 
 
 def log_verdict_notice(notice: dict[str, Any]) -> None:

@@ -100,7 +100,6 @@ def _hazard_problem(check: FailedCheck) -> Problem:
     lines = [
         f"{check.node}: {check.sentence}" if check.node else check.sentence,
         *(f"  fix: {fix}" for fix in check.fix.splitlines()),
-        "  Then run `failoverd check`. To accept the risk instead, add"
-        f" {acceptance_key(check.name)} to accept_differences.",
+        f"  To accept the risk instead, add {acceptance_key(check.name)} to accept_differences.",
     ]
     return Problem(Kind.CHECK, Level.DEGRADED, check.hazard, check.name, hint="\n".join(lines))

@@ -15,9 +15,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 
 from failoverd.core.diagnosis.consumer_slots import awaited_consumers
-from failoverd.core.facts.cluster import BECOME, HOST_KEY, NO_HOST_KEY, Outcome
+from failoverd.core.facts.cluster import BECOME, HOST_KEY, NO_HOST_KEY, SILENT, Outcome
 from failoverd.core.facts.keeper import KEEPER
-from failoverd.core.facts.safeguards import GATE_PARTS, REINSTALL, Safeguard, missing_text
+from failoverd.core.facts.safeguards import GATE_PARTS, Safeguard, missing_text
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.facts.values import NodeName, Now
 from failoverd.core.failover.preview import FailoverPreview
@@ -28,6 +28,7 @@ from failoverd.core.reconcile.coverage import coverage, is_configured
 from failoverd.core.reconcile.dead_man_status import is_being_armed
 from failoverd.core.reconcile.keeper import is_left_behind
 from failoverd.core.reporting.message import Message
+from failoverd.core.reporting.way_back import setup_command
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.observability.headline import clock_time
@@ -42,6 +43,8 @@ from failoverd.text import as_sentence, capital, size, they
 
 MIN_FREE_BYTES = 128 << 20
 """The free space below which a server has no room to grow."""
+
+_UNVERIFIED = "Synchronous replication is not verified yet."
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +138,11 @@ def guarantee_problems(facts: VerdictFacts) -> Iterator[Problem]:
             Kind.RELAXED, Level.DEGRADED, Message(full), "Asynchronous commits are allowed."
         )
     elif (sentence := _guarantee_gap(machine, policy)) and not ongoing.commits_hang(machine):
-        yield Problem(Kind.ASYNCHRONOUS, Level.DEGRADED, sentence)
+        is_changing = machine.synchronous is not None or sentence is _UNVERIFIED
+        yield Problem(Kind.ASYNCHRONOUS, Level.DEGRADED, sentence, is_in_hand=is_changing)
+    if machine.view.is_replication_password_refused:
+        sentence = "The primary refuses failoverd's replication password."
+        yield Problem(Kind.CHECK, Level.DEGRADED, sentence, "secrets", needs_operator=True)
     keeper = keeper_status(machine, policy, ongoing)
     if keeper and keeper["stopped"]:
         yield Problem(Kind.KEEPER, Level.DEGRADED, "The keeper is not streaming.")
@@ -180,7 +187,7 @@ def _guarantee_gap(machine: Machine, policy: Policy) -> str:
         return "Commits do not wait for another site."
     if guarantee and (guarantee.void or guarantee.impostor):
         return "Synchronous replication is not in force."
-    return "" if guarantee and guarantee.kept else "Synchronous replication is not verified yet."
+    return "" if guarantee and guarantee.kept else _UNVERIFIED
 
 
 @row(Scope.WHILE_PRIMARY_WORKS, planned.while_its_node_restarts)
@@ -206,10 +213,6 @@ def _ungated_primary(machine: Machine) -> Iterator[Problem]:
         yield Problem(Kind.SAFEGUARD, Level.DEGRADED, sentence, node, detail)
 
 
-def reinstall_command(machine: Machine) -> str:
-    return REINSTALL if machine.gates else "failoverd setup"
-
-
 def _missing_safeguards(machine: Machine, policy: Policy) -> list[Problem]:
     """Return a problem for each part of the installation that has gone missing on a host."""
     found: list[tuple[NodeName, str]] = []
@@ -224,10 +227,10 @@ def _missing_safeguards(machine: Machine, policy: Policy) -> list[Problem]:
             found += [
                 (node, missing_text(part, node)) for part in Safeguard if part in gate.missing
             ]
-    fix = f"To reinstall what is missing: {reinstall_command(machine)}{CLUSTER_OPTION}"
     problems = [Problem(Kind.SAFEGUARD, Level.DEGRADED, s, node, "", True) for node, s in found]
-    if problems:
-        # In an outage, the repair of a broken login is one of the steps, which replace a hint.
+    if problems and not has_working_primary(machine):  # Otherwise the way back has this step.
+        fix = f"To reinstall what is missing: {setup_command(machine)}{CLUSTER_OPTION}"
+        # The repair of a broken login is one of the outage's steps, which replace a hint.
         is_reached = machine.view.report(found[0][0]).host.look.ok
         first = replace(problems[0], detail=fix) if is_reached else replace(problems[0], hint=fix)
         problems[0] = first
@@ -251,9 +254,9 @@ def coverage_problems(facts: VerdictFacts) -> Iterator[Problem]:
         and coverage(machine, now, policy, preview).host_loss.node is None
     ):
         sentence = "No failover would follow a host loss."
-        if is_being_armed(machine, now, policy):
+        if is_arming := is_being_armed(machine, now, policy):
             sentence = "Protection against a lost host starts in a few seconds."
-        yield Problem(Kind.COVERAGE, Level.DEGRADED, sentence)
+        yield Problem(Kind.COVERAGE, Level.DEGRADED, sentence, is_in_hand=is_arming)
 
 
 def _only_copy_text(machine: Machine, policy: Policy) -> str:
@@ -265,8 +268,8 @@ def _only_copy_text(machine: Machine, policy: Policy) -> str:
     if machine.memory.shut_down_standbys:
         return ""
     sentence = f"There is one usable copy of the data, on {primary}."
-    if any(machine.view.report(node).host.look.ok for node in others):
-        return sentence  # That node's note says how it comes back.
+    if any(machine.view.report(node).host.look.outcome not in SILENT for node in others):
+        return sentence  # A step or a note says how that node comes back.
     site = " --site SITE" if policy.site_of(primary) else ""
     return f"{sentence} To add another: failoverd add HOST{site}{CLUSTER_OPTION}"
 

@@ -68,6 +68,8 @@ class Problem:
 
     End a command with CLUSTER_OPTION, so that it can be pasted if the daemon has several clusters.
     """
+    is_in_hand: bool = False
+    """Whether the sentence tells of failoverd's own work, which will end the problem."""
 
 
 def fits_first_line(sentence: str) -> bool:

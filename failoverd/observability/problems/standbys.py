@@ -17,13 +17,13 @@ from failoverd.core.facts.logical_slots import LOST
 from failoverd.core.facts.values import NodeName, Now
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.rejoins import is_held_back
-from failoverd.core.reporting.restore import fork_choices, restore_text
+from failoverd.core.reporting.restore import restore_text
 from failoverd.core.reporting.synchronous import awaited_standbys
 from failoverd.core.state.jobs import RECORDED, Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase, ServerRestart
 from failoverd.observability.ongoing_problems import Ongoing
-from failoverd.observability.problems.problem import CLUSTER_OPTION, Kind, Level, Problem
+from failoverd.observability.problems.problem import Kind, Level, Problem
 
 SILENT_S = 5.0
 """How long a standby may receive nothing although the primary has more WAL."""
@@ -79,9 +79,9 @@ def _fork_problem(machine: Machine, node: NodeName) -> Problem | None:
         return None
     cause = "" if machine.memory.restore is None else "After a restore, "
     sentence = f"{cause}{node} may have commits that the primary lacks."
-    choices = (f"{choice}{CLUSTER_OPTION}" for choice in fork_choices(machine, node))
-    detail = "\n".join(filter(None, [restore_text(machine), *choices]))
-    return Problem(Kind.NODE, Level.DEGRADED, sentence, node, detail, needs_operator=True)
+    return Problem(
+        Kind.NODE, Level.DEGRADED, sentence, node, restore_text(machine), needs_operator=True
+    )
 
 
 def standby_problems(
@@ -98,8 +98,7 @@ def standby_problems(
             yield Problem(Kind.STARTING, Level.PENDING, f"Probing {node}.", node)
         elif machine.awaits_upgrade(node):
             sentence = f"{node} is not upgraded yet."
-            detail = f"To finish that: failoverd setup{CLUSTER_OPTION}"
-            yield Problem(Kind.NODE, Level.DEGRADED, sentence, node, detail, needs_operator=True)
+            yield Problem(Kind.NODE, Level.DEGRADED, sentence, node, needs_operator=True)
         elif problem := _fork_problem(machine, node):
             yield problem
         elif node in machine.jobs and is_held_back(machine.jobs[node]):

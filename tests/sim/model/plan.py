@@ -82,6 +82,8 @@ class Plan:
     The default is `none` if a dead-man switch is configured, and otherwise `old`.
     """
     starts_at_boot: bool = True
+    follows_way_back: bool = False
+    """Whether the operator goes on after the writes are back, until every node streams."""
     unattended: bool = False
     """Whether the run must end with a primary and streaming standbys, without any operator."""
     trouble_ends: float = TROUBLE_ENDS

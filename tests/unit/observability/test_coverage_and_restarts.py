@@ -146,7 +146,7 @@ def test_giving_up_quotes_the_server_log_everywhere():
     output, (notice,) = cluster.reads(), notices(cluster)
     assert "pg2 does not start" in output["status"].splitlines()[0]
     assert "gave up restarting pg2" in output["history"]
-    assert "Fix the cause, then: failoverd ack" in output["status"]
+    assert "Try again: failoverd ack" in output["status"]
     assert all(FATAL in text for text in (output["status"], output["report"], notice["sentence"]))
     assert notice["kind"] == "restart_failed"
     with capture_logs() as lines:

@@ -636,11 +636,11 @@ def test_split_brain_entry_leaves_the_disarming_of_the_switch_to_the_log():
     assert entry.sentence.startswith("Blocked: ")
 
 
-def test_report_names_a_lost_data_directory_and_the_command_that_works():
+def test_report_names_a_lost_data_directory_and_refers_to_the_status_for_the_command():
     rows = [(at, replace(entry, lacks_data_directory=True)) for at, entry in entries_of(failover())]
     assert account(report.summary("main", 1, rows)).startswith("pg1 lost its data directory, ")
     text = "\n".join(report.document("main", 1, rows)["next"])
-    assert "failoverd rebuild pg1" in text
+    assert "Mount the data directory of pg1" in text and "`failoverd status` for the way" in text
     assert "failoverd rejoin" not in text
 
 

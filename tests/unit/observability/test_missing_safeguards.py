@@ -85,7 +85,7 @@ def test_status_names_what_a_standby_lacks_and_the_fix(part):
     lacking = on_host(streaming(), guard=Guard.FOREIGN, missing_safeguards=frozenset({part}))
     status = status_of(healthy_cluster().sees(primary(), lacking))
     assert missing_text(part, PG2) in status["headline"][0]
-    assert any(line.endswith("failoverd setup --start-gate") for line in status["details"])
+    assert [step["command"] for step in status["repair_steps"]] == ["failoverd setup --start-gate"]
     assert status["coverage"]["host_loss"]["action"] == "failover"
 
 

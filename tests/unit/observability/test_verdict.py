@@ -86,7 +86,7 @@ def test_standby_of_a_restored_primary_needs_the_operator_and_names_a_command():
     for _ in range(3):
         cluster.sees(healthy(HERE - 5000), streaming())
     assert "Needs you: After a restore, pg2 may have commits" in verdict(cluster)
-    assert ": failoverd adopt pg1\n" in cluster.status()["verdict"]["problems"][0]["detail"]
+    assert cluster.status()["repair_steps"][0]["command"] == "failoverd adopt pg1"
 
 
 def test_busy_primary_needs_the_operator_from_busy_limit_until_it_recovers():

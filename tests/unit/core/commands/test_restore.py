@@ -20,6 +20,7 @@ from failoverd.core.state.hold import HoldPhase, HoldPurpose
 from failoverd.core.state.jobs import Job, NodeJob, TargetReport
 from failoverd.core.state.states import Fencing, Paused, Watching
 from failoverd.observability.status_document import status_document
+from failoverd.observability.step_lines import step_lines
 from tests.support.builders import (
     ALIVE,
     FAILED,
@@ -79,7 +80,8 @@ def refusal(daemon, command):
 
 
 def details(daemon):
-    return "\n".join(status_document("main", daemon.machine, daemon.now, daemon.policy)["details"])
+    status = status_document("main", daemon.machine, daemon.now, daemon.policy)
+    return "\n".join([*step_lines(status["repair_steps"]), *status["details"]])
 
 
 def refrozen(daemon):

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.facts.cluster import Guard, Installation, Outcome
-from failoverd.core.reporting.advice import way_back
+from tests.support.advice import advice_for
 from tests.support.builders import PAIR, PG2, dead, healthy, says, watching
 
 POLICY = replace(PAIR, can_rejoin=True)
@@ -22,7 +22,7 @@ def advice(primary, service="", **facts):
     machine = watching(POLICY).sees(primary, starting).machine
     installations = {PG2: Installation("/data", "/bin", 5432, "/run", service)}
     machine = replace(machine, memory=replace(machine.memory, installations=installations))
-    return way_back(machine, PG2, POLICY).splitlines()
+    return advice_for(machine, PG2, POLICY).splitlines()
 
 
 @pytest.mark.parametrize(

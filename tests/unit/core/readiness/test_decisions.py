@@ -107,11 +107,12 @@ def test_status_shows_the_cause_and_the_fix_of_a_hazard():
     )
     health = checked(cluster, checks)
     status = status_document("main", cluster.machine, cluster.now, PAIR, health=health)
-    first, _, cause, fix, acceptance, *_ = status_screen(status).splitlines()
+    first, step, _, cause, fix, acceptance, *_ = status_screen(status).splitlines()
     assert first == "main: pg1 is the primary. A crash of its host can corrupt pg1."
     assert cause.startswith("pg1: fsync is off")
     assert fix.startswith("  fix: psql -c 'alter system set fsync = on'")
-    assert "`failoverd check`" in acceptance and "warning:durability" in acceptance
+    assert step.endswith(": failoverd check")
+    assert "warning:durability" in acceptance
 
 
 def test_accepted_hazard_is_still_a_warning():

@@ -18,7 +18,6 @@ from failoverd.core.facts.reserved_names import slot_name
 from failoverd.core.facts.sync_guarantee import Impostor, Relaxation
 from failoverd.core.facts.values import Epoch, Lsn, Timeline, WallTime
 from failoverd.core.policy import RejoinChoice, StepLimits
-from failoverd.core.reporting.advice import way_back
 from failoverd.core.state.effects import (
     Confirm,
     Fence,
@@ -46,6 +45,7 @@ from failoverd.effects.context import EffectContext, Node
 from failoverd.effects.rejoin import rejoin
 from failoverd.transport.local import LocalHost
 from failoverd.transport.postgres import SqlAddress
+from tests.support.advice import advice_for
 from tests.support.builders import (
     FAILED,
     HERE,
@@ -319,10 +319,10 @@ def test_status_says_how_to_keep_the_commits_of_a_node_that_is_about_to_rejoin()
     daemon = quarantined()
     count = DivergenceCount(divergence(node=PG2, against=PG1, commits=3))
     machine = replace(daemon.machine, divergences={PG2: count})
-    assert way_back(machine, PG2, AUTO).endswith("failoverd maintenance on pg2")
-    assert way_back(daemon.machine, PG2, AUTO) == ""
-    manual = way_back(machine, PG2, replace(AUTO, rejoin=RejoinChoice.MANUAL))
-    assert manual.endswith("a rejoin discards.\npg2 waits for your command: failoverd rejoin pg2")
+    assert advice_for(machine, PG2, AUTO).endswith("failoverd maintenance on pg2")
+    assert advice_for(daemon.machine, PG2, AUTO) == ""
+    manual = advice_for(machine, PG2, replace(AUTO, rejoin=RejoinChoice.MANUAL))
+    assert manual.endswith("a rejoin discards.\nMake pg2 a standby again: failoverd rejoin pg2")
 
 
 def test_old_primary_that_followed_its_successor_at_boot_rejoins_at_once():

@@ -1,0 +1,113 @@
+"""Until all is well, the status has a step that works, or says what failoverd is doing."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.cluster import HOST_KEY, ControlState, Guard, HostReport, Look, Outcome
+from failoverd.core.facts.values import Epoch, WallTime
+from failoverd.core.policy import RejoinChoice
+from failoverd.core.readiness.fixes import as_root, here
+from failoverd.core.reporting.way_back import refused_commands
+from failoverd.core.state.events import Observed, OperatorMaintains, OperatorPause
+from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.core.state.states import Fencing, Watching
+from failoverd.observability.status_document import status_document
+from tests.support.builders import PAIR, PG2, dead, gone, healthy, held_down, streaming, watching
+from tests.support.strict_pair import StrictPair
+
+READY = replace(PAIR, can_rejoin=True, rejoin_delay_s=60.0)
+STOPPED = dead(ControlState.SHUT_DOWN_IN_RECOVERY, guard=Guard.FOREIGN)
+
+
+def status(daemon, **options):
+    return status_document("main", daemon.machine, daemon.now, daemon.policy, **options)
+
+
+def steps(daemon, **options):
+    return [step["command"] or step["action"] for step in status(daemon, **options)["repair_steps"]]
+
+
+def with_other_host_key(name, at):
+    look = Look(Outcome.MISCONFIGURED, at, at, code=HOST_KEY)
+    return replace(STOPPED(name, at), host=HostReport(look))
+
+
+@pytest.mark.parametrize(
+    ("node", "expected"),
+    [
+        (gone(), "bring_back"),
+        (STOPPED, "failoverd rejoin pg2"),
+        (with_other_host_key, "failoverd accept pg2"),
+        (streaming(replay_paused=True), "sudo -u postgres psql -c 'select pg_wal_replay_resume()'"),
+    ],
+)
+def test_standby_that_does_not_work_has_a_step(node, expected):
+    assert steps(watching(READY).sees(healthy(), node)) == [expected]
+
+
+def test_step_stays_between_the_probes_of_a_host():
+    daemon = watching(READY).sees(healthy(), STOPPED)
+    host = daemon.machine.view.report(PG2).host
+    daemon.sees(healthy(), lambda name, at: replace(STOPPED(name, at), host=host))
+    assert steps(daemon) == ["failoverd rejoin pg2"]
+
+
+def test_pause_ends_before_a_command_that_it_would_refuse():
+    daemon = watching(READY).told(OperatorPause("ann")).sees(healthy(), STOPPED)
+    assert steps(daemon) == ["failoverd resume", "failoverd rejoin pg2"]
+    assert "failoverd rejoin pg2" in refused_commands(daemon.machine, READY)
+    assert steps(daemon, is_one_of_several=True)[0] == "failoverd resume --cluster main"
+    assert steps(daemon, leads=False) == []
+
+
+def test_node_in_maintenance_is_not_started():
+    daemon = watching(READY)
+    daemon.told(OperatorMaintains("ann", PG2, WallTime(daemon.now.wall + 600)))
+    assert steps(daemon.sees(healthy(), STOPPED)) == ["failoverd maintenance off pg2"]
+
+
+@pytest.mark.parametrize("choice", [RejoinChoice.AUTO, RejoinChoice.MANUAL])
+def test_fenced_node_has_a_step_only_if_it_does_not_rejoin_by_itself(choice):
+    daemon = watching(replace(READY, rejoin=choice))
+    daemon.machine = daemon.machine.with_job(PG2, NodeJob(Job.QUARANTINED, Epoch(0), told=True))
+    document = status(daemon.sees(healthy(), held_down))
+    assert bool(document["activity"]) == (choice is RejoinChoice.AUTO)
+    assert [bool(step["risk"]) for step in document["repair_steps"]] == (
+        [] if choice is RejoinChoice.AUTO else [True]
+    )
+
+
+def test_no_command_is_advised_for_a_lost_host():
+    machine = watching(READY).sees(healthy(), gone()).machine
+    assert {"failoverd rejoin pg2", "failoverd rebuild pg2"} <= refused_commands(machine, READY)
+
+
+def test_only_a_failoverd_command_gets_the_cluster_option():
+    fixes = (
+        here("failoverd ack"),
+        here("failover: {mode: automatic}"),
+        as_root("pg1", "failoverd x"),
+    )
+    changed = [fix.with_option(" --cluster a").command != fix.command for fix in fixes]
+    assert changed == [True, False, False]
+
+
+class LockedOut(StrictPair):
+    def happens(self, event):
+        if isinstance(event, Observed):
+            event = replace(event, view=replace(event.view, is_replication_password_refused=True))
+        return super().happens(event)
+
+
+def test_refused_replication_password_leads_to_setup():
+    document = LockedOut().runs(5).status
+    assert document["verdict"]["needs_operator"]
+    assert [step["command"] for step in document["repair_steps"]] == ["failoverd setup"]
+
+
+@pytest.mark.parametrize(("kind", "state"), [(StrictPair, Fencing), (LockedOut, Watching)])
+def test_shutdown_is_not_handed_over_while_the_keeper_is_locked_out(kind, state):
+    assert isinstance(kind().runs(5).runs(1, is_host_shutting_down=True).state, state)
