@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
+from failoverd.changes import begin_change
 from failoverd.cli.client import Remote
 from failoverd.cli.context import EXIT_TIMED_OUT, Context, fail, require_node
 from failoverd.cli.options import yes_option
 from failoverd.cli.waiting import wait_until
 from failoverd.text import shell_word
+
+if TYPE_CHECKING:
+    from failoverd.config.models import Node
+    from failoverd.transport.host_keys import HostKey
 
 HOST_KEY, SYSTEM_IDENTIFIER = "host_key", "system_identifier"
 
@@ -46,7 +53,7 @@ def accept(obj: Context, node: str) -> None:
             _accept_server(obj, node, changed)
             accepted = set(changed)
         changed = _remaining_changes(obj, node, accepted)
-    click.echo(f"Accepted the new identity of {node}. To verify the cluster: failoverd check")
+    click.echo(f"Accepted the new identity of {node}. For what remains: failoverd status")
     if is_moved:
         click.echo("If setup installed this host, first give it the new path: failoverd setup")
 
@@ -71,31 +78,59 @@ def _accept_server(obj: Context, node: str, changed: Mapping[str, str]) -> None:
 
 
 def _accept_host_key(obj: Context, node: str) -> None:
-    """Replace the node's key in the known hosts file, which is on the daemon's host."""
     if isinstance(obj.daemon, Remote):
         fail(
             "refused: a host key can only be accepted on the daemon's host. Log in there and run:"
             f" failoverd accept {shell_word(node)}"
         )
+    settings, key = _present_host_key(obj, node)
+    obj.confirm(_key_text(node, key))
+    _trust(settings.ssh.host_keys, settings.host, settings.ssh.port, key)
+
+
+def offer_host_key(obj: Context, node: str, target: str) -> None:
+    """Ask once whether the daemon, and the operator's own SSH to `target`, may trust a new key."""
+    from failoverd.setup.hosts.shell import known_hosts_entry
+
+    settings, key = _present_host_key(obj, node)
+    own = known_hosts_entry(target or settings.host)
+    click.echo(_key_text(node, key))
+    if not click.confirm(f"Trust it{f', also in {own.file}' if own else ''}?"):
+        return
+    _trust(settings.ssh.host_keys, settings.host, settings.ssh.port, key)
+    if own is not None:
+        _trust(own.file, own.host, own.port, key)
+    _remaining_changes(obj, node, {HOST_KEY})
+
+
+def _present_host_key(obj: Context, node: str) -> tuple[Node, HostKey]:
     import asyncio
 
     from failoverd.config.policy import node_settings
-    from failoverd.transport.host_keys import read_host_key, replace_host_key
+    from failoverd.transport.host_keys import read_host_key
 
-    cluster = obj.configuration(check_files=False).clusters[obj.cluster]
-    settings = node_settings(cluster, node)
-    file, port = settings.ssh.host_keys, settings.ssh.port
+    settings = node_settings(obj.configuration(check_files=False).clusters[obj.cluster], node)
     try:
-        key = asyncio.run(read_host_key(settings.host, port))
+        return settings, asyncio.run(read_host_key(settings.host, settings.ssh.port))
     except ValueError as error:
         fail(f"refused: could not read the host key of {node}: {error}")
-    obj.confirm(
+
+
+def _key_text(node: str, key: HostKey) -> str:
+    return (
         f"The host key is {key.get_algorithm()} {key.get_fingerprint()}. To verify it, run"
         f" `ssh-keygen -l -f FILE` on the console of {node}, where FILE is the"
         " /etc/ssh/ssh_host_*_key.pub of that type."
     )
+
+
+def _trust(file: Path, host: str, port: int, key: HostKey) -> None:
+    """Replace the host's key in a known hosts file."""
+    from failoverd.transport.host_keys import replace_host_key
+
+    begin_change()
     try:
-        replace_host_key(file, settings.host, port, key)
+        replace_host_key(file, host, port, key)
     except OSError as error:
         fail(f"refused: could not write {file} ({error.strerror}); try again as root")
 

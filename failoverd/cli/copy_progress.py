@@ -20,6 +20,11 @@ from failoverd.text import as_sentence, progress_suffix, visible
 
 WAITING = "Waiting for the daemon, which does not respond. The copy continues on the node's host."
 
+HOST_RETURNS_WITHIN_S = 300.0
+"""How long a command without --timeout waits for a host that has stopped responding."""
+
+_SILENT = ("refused", "timed_out", "host_unreachable")
+
 SLOW_POLL_S = 1.0
 """The polling interval during a long copy. The daemon updates the progress once a second."""
 
@@ -36,13 +41,15 @@ def follow_copy(
     """
     if not obj.wait:
         sys.exit(0)
-    display = _Display(verbose=verbose)
+    display, reached_s = _Display(verbose=verbose), 0.0
 
     def read() -> Status:
         return status_despite_restart(obj, DAEMON_RETURNS_WITHIN_S, lambda: display.say(WAITING))
 
     try:
-        for status, _ in polls(read, obj.timeout_s or math.inf, lambda now: _poll_s(now, node)):
+        for status, waited_s in polls(
+            read, obj.timeout_s or math.inf, lambda now: _poll_s(now, node)
+        ):
             if node not in status["nodes"]:
                 fail(f"{node} is no longer in the configuration.")
             # Check for the rebuild's result, because an automatic rejoin may start right after a
@@ -52,6 +59,11 @@ def follow_copy(
             if has_result or stands_by or status["nodes"][node]["job"] != "rejoining":
                 return status
             display.show(status["nodes"][node])
+            if status["nodes"][node]["host"] not in _SILENT or obj.timeout_s:
+                reached_s = waited_s
+            elif waited_s - reached_s > HOST_RETURNS_WITHIN_S:
+                display.say(f"The host of {node} does not respond. The daemon keeps trying.")
+                break
     except KeyboardInterrupt:
         display.say("The daemon continues the copy. To follow it: failoverd status --watch")
         raise

@@ -9,9 +9,11 @@ from typing import Any, cast
 
 import click
 
+from failoverd.cli.accept import offer_host_key
 from failoverd.cli.check import CHECK_S, check_lines, verdict_of
 from failoverd.cli.client import TimedOut, Unreachable, ask, process_id
-from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, Context, fail
+from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, HTTP_REFUSED, Context, fail
+from failoverd.cli.copy_progress import follow_copy
 from failoverd.cli.rebuild import follow_rebuild, start_rebuild
 from failoverd.cli.waiting import QUIET_S, polls, wait_until
 from failoverd.observability.documents import Readiness, Status
@@ -27,6 +29,9 @@ LONG_QUIET_S = 10.0
 """How long a command without --verbose waits before it says what for."""
 
 AGAIN = "Then run the same command again. It continues where it stopped."
+
+_UNDER_WAY = ("rejoining", "ok")
+"""The jobs of a node whose automatic rejoin has begun before the request for it arrived."""
 
 
 @dataclass
@@ -111,6 +116,24 @@ class Link:
 
     def follow_copy(self, node: str) -> None:
         click.echo(follow_rebuild(self.obj, node, verbose=self.verbose))
+
+    def bring_back(self, node: str, verb: str) -> None:
+        if verb == "rebuild":
+            start_rebuild(self.obj, node)
+            self.follow_copy(node)
+            return
+        code, answer = self.obj.ask(
+            "POST", f"/api/v1/clusters/{self.obj.cluster}/rejoin", {"node": node}
+        )
+        if code in HTTP_REFUSED and self.obj.status()["nodes"][node]["job"] not in _UNDER_WAY:
+            fail(f"refused: {answer['message']}")
+        after = follow_copy(self.obj, node, verbose=self.verbose)
+        if after["nodes"][node]["job"] != "ok":
+            fail(after["nodes"][node]["job_detail"])
+        click.echo(f"{node} is a standby of {after['primary']} again.")
+
+    def offer_host_key(self, node: str, target: str) -> None:
+        offer_host_key(self.obj, node, target)
 
     def settle(self) -> Status | None:
         """Return the status once the dead-man switch is no longer changing, or after SETTLE_S."""

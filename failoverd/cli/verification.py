@@ -78,6 +78,8 @@ def await_host_probes(obj: Context) -> Status:
     """Give a daemon that has just started or reloaded time to probe the running servers' hosts."""
 
     def missing(status: Status) -> list[str]:
+        if status["state"] == "starting" and status["primary"]:  # It has resumed from its journal.
+            return ["the daemon is starting"]
         return [
             f"the host of {name} is being probed"
             for name, node in status["nodes"].items()

@@ -42,10 +42,12 @@ def load_known_hosts(file: Path) -> _KnownHosts:
     return known_hosts
 
 
+HostKey = asyncssh.SSHKey
+
 KEY_WITHIN_S = 10.0
 
 
-async def read_host_key(host: str, port: int) -> asyncssh.SSHKey:
+async def read_host_key(host: str, port: int) -> HostKey:
     """Fetch a host's key without verifying it. Raises ValueError with the reason on failure."""
     try:
         async with asyncio.timeout(KEY_WITHIN_S):
@@ -57,7 +59,7 @@ async def read_host_key(host: str, port: int) -> asyncssh.SSHKey:
     return key
 
 
-def replace_host_key(file: Path, host: str, port: int, key: asyncssh.SSHKey) -> None:
+def replace_host_key(file: Path, host: str, port: int, key: HostKey) -> None:
     """Make `key` the only known key of the host. Raises OSError.
 
     The daemon does not run as root and may read the file at any time, so the file is replaced

@@ -63,6 +63,12 @@ class DaemonLink(Protocol):
 
     def follow_copy(self, node: str) -> None: ...
 
+    def bring_back(self, node: str, verb: str) -> None:
+        """Run `rejoin` or `rebuild` for a node, and wait until it streams."""
+
+    def offer_host_key(self, node: str, target: str) -> None:
+        """Ask whether to trust a node's new host key, for the daemon and for SSH to `target`."""
+
     def settle(self) -> Status | None: ...
 
     def print_verdict(self) -> None: ...

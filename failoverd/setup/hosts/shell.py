@@ -222,6 +222,24 @@ def _ssh_configuration(target: str) -> dict[str, str]:
     return dict(line.split(" ", 1) for line in resolved.splitlines() if " " in line)
 
 
+@dataclass(frozen=True, slots=True)
+class KnownHostsEntry:
+    file: Path
+    host: str
+    port: int
+
+
+def known_hosts_entry(target: str) -> KnownHostsEntry | None:
+    """Return where the user's ssh looks up a host's key, or None if that is no plain file."""
+    options = _ssh_configuration(target) if shutil.which("ssh") else {}
+    file = Path(options.get("userknownhostsfile", "").partition(" ")[0]).expanduser()
+    if not (file.is_absolute() and file.is_file()):
+        return None
+    if alias := options.get("hostkeyalias"):
+        return KnownHostsEntry(file, alias, 22)  # An alias is stored without a port.
+    return KnownHostsEntry(file, options["hostname"], int(options["port"]))
+
+
 class Logins:
     def __init__(self, folder: Path) -> None:
         self._folder = folder

@@ -14,6 +14,11 @@ from failoverd.setup.execution.session import DaemonLink, Session, open_session
 from failoverd.setup.health import balancer_text
 from failoverd.setup.hosts.findings import Found
 from failoverd.setup.hosts.shell import SetupError, logged_in
+from failoverd.setup.install.absent_nodes import (
+    bring_nodes_back,
+    offer_new_host_keys,
+    report_skipped,
+)
 from failoverd.setup.install.apply import apply_changes, confirm_changes
 from failoverd.setup.install.changes import Changes, plan_changes
 from failoverd.setup.install.check import check_result
@@ -58,17 +63,28 @@ def set_up(
         return _finish_upgrade(run)
     if run.existing and _updated_survivors(run):
         return 0
+    offer_new_host_keys(run)
+    discovery, outcome = _set_up_hosts(run, add)
+    has_added = bool(discovery.newcomers)
+    if bring_nodes_back(run) and discovery.skipped_nodes:
+        run = begin_run(options, run.dialogue, daemon)
+        discovery, outcome = _set_up_hosts(run, add)
+    report_skipped(run, discovery.skipped_nodes)
+    if options.to_print:
+        return 0
+    status = check_result(
+        run, outcome.managers, is_complete=outcome.is_complete, has_added=has_added
+    )
+    # A script must not take a run that has left out a whole node for a success.
+    return status or int(bool(discovery.skipped_nodes))
+
+
+def _set_up_hosts(run: Run, add: AddHost) -> tuple[Discovery, _Outcome]:
     with logged_in() as logins:
         discovery = discover(run, logins)
         outcome = _set_up_servers(run, discovery)
     _add_hosts(run, discovery.newcomers, add, outcome.checks)
-    if options.to_print:
-        return 0
-    status = check_result(
-        run, outcome.managers, is_complete=outcome.is_complete, has_added=bool(discovery.newcomers)
-    )
-    # A script must not take a run that has left out a whole node for a success.
-    return status or int(bool(discovery.skipped_nodes))
+    return discovery, outcome
 
 
 def _add_hosts(

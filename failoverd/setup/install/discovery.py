@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 import click
 
@@ -32,7 +32,6 @@ from failoverd.setup.hosts.shell import Logins, SetupError
 from failoverd.setup.install.absent_nodes import (
     absent_nodes,
     is_replaced_by_empty_host,
-    report_skipped,
 )
 from failoverd.setup.install.dialogue import Dialogue
 from failoverd.setup.install.other_tools import TOOLS, ImportedNode, host_at
@@ -55,8 +54,8 @@ class Discovery:
     """The imported nodes, each with the SSH destination of its host."""
     skipped_hosts: Sequence[str] = ()
     """The hosts whose server is down, if setup has therefore only reinstalled safeguards."""
-    skipped_nodes: Sequence[str] = ()
-    """The nodes on which setup does nothing, because their hosts or servers are down."""
+    skipped_nodes: Mapping[str, str] = field(default_factory=dict[str, str])
+    """Why each node is left out whose host or server is down."""
 
 
 class _Inspection:
@@ -126,12 +125,12 @@ def discover(run: Run, logins: Logins) -> Discovery:
         inspected = inspection.add(hosts)
         to_add = _hosts_to_add(run, inspected, absent) if not imported else []
         known = [host for host in inspected if host not in to_add]
-        if existing and (skipped := _reinstall_while_down(run, existing.cluster, known)):
-            return Discovery((), to_add, imported, skipped)
         stopped = _stopped_nodes(existing, known, absent)
+        if existing and (down := _reinstall_while_down(run, existing.cluster, known, stopped)):
+            return Discovery((), to_add, imported, down)
         reasons = {**inspection.failures, **dict.fromkeys(stopped, "its server is not running.")}
         if not (known := [host for host in known if host not in stopped.values()]):
-            return Discovery((), to_add, imported, (), report_skipped(run, reasons, absent))
+            return Discovery((), to_add, imported, (), reasons)
         chosen = choose_servers(known, options.data_dir, options.port)
         servers = with_measured_addresses(
             members(_without_witnesses(run.dialogue, imported, chosen))
@@ -148,7 +147,7 @@ def discover(run: Run, logins: Logins) -> Discovery:
         if unlisted := _ask_for_unlisted_hosts(run, servers, to_add):
             hosts += unlisted
         elif servers[0].is_primary:
-            return Discovery(servers, to_add, imported, (), report_skipped(run, reasons, absent))
+            return Discovery(servers, to_add, imported, (), reasons)
         else:
             raise _missing_primary(servers)
 
@@ -177,22 +176,36 @@ def _stopped_nodes(
     return {name: host for name, host in by_node.items() if name in absent}
 
 
-def _reinstall_while_down(run: Run, cluster: Cluster, hosts: Sequence[Found]) -> list[str]:
-    """Reinstall only the safeguards if a server is down.
+def _reinstall_while_down(
+    run: Run, cluster: Cluster, hosts: Sequence[Found], stopped: Mapping[str, Found]
+) -> list[str]:
+    """Reinstall the safeguards of the servers that are down, which cannot be inspected.
 
-    Return the hosts whose server is down, or an empty list if no safeguard was reinstalled.
+    Return the hosts because of which setup can do no more than that, if any.
     """
-    options, dialogue = run.options, run.dialogue
-    down = [host.target for host in hosts if not any(server.sql for server in host.servers)]
-    if not (down and options.start_gate) or options.to_print or options.before:
+    down = [host for host in hosts if not any(server.sql for server in host.servers)]
+    if all(host in stopped.values() for host in down):
+        _reinstall(run, cluster, down)
         return []
+    if not (run.options.start_gate and _reinstall(run, cluster, hosts)):
+        return []
+    targets = [host.target for host in down]
+    run.dialogue.say(
+        f"Everything else was skipped, because no server responds on {listed(targets)}."
+    )
+    return targets
+
+
+def _reinstall(run: Run, cluster: Cluster, hosts: Sequence[Found]) -> bool:
+    """Reinstall the safeguards that these hosts had. Return whether any were missing."""
+    options = run.options
+    if not hosts or options.to_print or options.before or options.start_gate is False:
+        return False
     by_node = {configured_name(host, cluster): host for host in hosts}
-    plan = ConfirmedPlan(dialogue.confirm, run.record, verbose=options.verbose)
-    if not (done := reinstall_safeguards(cluster, by_node, run.record, plan)):
-        return []
-    dialogue.say(f"\nChanged {hosts_of(done)}.")
-    dialogue.say(f"Everything else was skipped, because no server responds on {listed(down)}.")
-    return down
+    plan = ConfirmedPlan(run.dialogue.confirm, run.record, verbose=options.verbose)
+    if done := reinstall_safeguards(cluster, by_node, run.record, plan):
+        run.dialogue.say(f"\nChanged {hosts_of(done)}.")
+    return bool(done)
 
 
 def _hosts_to_add(

@@ -11,12 +11,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from failoverd.config.models import Cluster
+from failoverd.config.policy import node_settings
 from failoverd.setup.execution.confirmed_plan import ConfirmedPlan
 from failoverd.setup.execution.run_steps import what_is_left
 from failoverd.setup.execution.session import Session, member_on
 from failoverd.setup.hosts.findings import Found, Member, Server
+from failoverd.setup.planning.credentials import read_secrets
 from failoverd.setup.planning.plan import login_steps, start_gates, sudo_steps, with_found
-from failoverd.setup.record.record import Record
+from failoverd.setup.record.record import Record, read_file
 from failoverd.setup.steps.step_kinds import Kind
 from failoverd.setup.steps.steps import Step
 
@@ -77,8 +79,16 @@ def _steps(cluster: Cluster, node: str, host: Found, record: Record) -> list[Ste
     member = Member(node, host, Server(**texts, port=int(recorded["port"]), home=home, sql={}))
     cluster = with_found(cluster, [member])
     steps = [
-        *login_steps(cluster, member, recorded["key"]),
+        *login_steps(cluster, member, _present_key(cluster, node, record) or recorded["key"]),
         *sudo_steps(cluster, member),
         *(gate.step() for gate in start_gates(cluster, [member])),
     ]
-    return [step for step in steps if record.has(step)]
+    return [step for step in steps if record.has(step) or step.kind is Kind.AUTHORIZED_KEY]
+
+
+def _present_key(cluster: Cluster, node: str, record: Record) -> str:
+    """Return failoverd's public key, which may be newer than the recorded one, or ""."""
+    file = cluster.ssh.key
+    if node_settings(cluster, node).ssh.key != file or not read_file(record.local, str(file)):
+        return ""
+    return read_secrets(record.local, file, None, None).public_key

@@ -2,32 +2,16 @@
 
 from __future__ import annotations
 
-import re
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S
 from tests.lab.harness.clusters.installed import InstalledCluster
-from tests.lab.harness.hosts.powered import DebianServer
+from tests.lab.harness.operators.replacement import replace_with_empty_host
 from tests.lab.unattended.shutdowns import wait_until_booted
+from tests.lab.ways_out.situations import REPLACE_SECRETS
+from tests.lab.ways_out.terminal import paste
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
-
-# The commands that `status` offers for a node. `add HOST` is the hint for a further node.
-ADVICE = re.compile(
-    r"failoverd ((?:accept|setup|remove|rebuild|add(?! HOST))\b[^\n#]*)$", re.MULTILINE
-)
-
-
-def replace_with_an_empty_host(cluster, old):
-    """Boot a host that has only PostgreSQL's packages, and to which root can log in."""
-    lab, monitor = cluster.lab, cluster.monitor
-    new = lab.connected(DebianServer(old.name, old.address, lab.directory / f"new-{old.name}"))
-    cluster.servers[cluster.servers.index(old)] = new
-    new.start_sshd(monitor.run(["ssh-keygen", "-yf", "/root/.ssh/id_ed25519"]).stdout)
-    monitor.run(["ssh-keygen", "-R", old.address, "-f", "/root/.ssh/known_hosts"])
-    monitor.run(["tee", "-a", "/root/.ssh/known_hosts"], input=new.known_hosts_line)
-    return new
 
 
 def assert_skips(monitor, node):
@@ -47,53 +31,97 @@ def test_advice_of_status_makes_the_new_host_a_standby(lab, lost, survivor):
     cluster.wait_until(lambda: not cluster.status()["nodes"][lost]["up"], 60, "the loss is seen")
     cluster.wait_until(lambda: cluster.status()["state"] == "watching", 60, "the failover is over")
     assert_skips(monitor, lost)
-    replace_with_an_empty_host(cluster, old)
-    cluster.wait_until(
-        lambda: "host key" in monitor.failoverd_output("status"), RECOVERY_S, "the host is seen"
-    )
+    replace_with_empty_host(cluster, old)
+    cluster.wait_until(lambda: cluster.status()["nodes"][lost]["changed"], RECOVERY_S, "it is seen")
     assert f"failoverd accept {lost}" in assert_skips(monitor, lost)
     assert cluster.status()["nodes"][lost]["changed"], "`--yes` has trusted the new host key"
 
-    def streams():
-        return cluster.status()["nodes"].get(lost, {}).get("receiver") == "streaming"
+    (step,) = cluster.status()["repair_steps"]
+    status, output = paste(monitor, step["command"], 300)
 
-    taken: list[str] = []
+    assert status == 0, output
+    assert output.count("The host key is") == 1
+    cluster.wait_until_protected()
+    cluster.assert_nothing_lost()
 
-    def new_advice():
-        offered = map(str.strip, ADVICE.findall(monitor.failoverd_output("status")))
-        return next((command for command in offered if command not in taken), None)
 
-    while not streams():
-        command = cluster.wait_until(
-            lambda: streams() or new_advice(),
-            60,
-            f"status offers a step after {taken}",
-            interval_s=2,
-        )
-        if command is True:
-            break
-        taken.append(command)
-        result = monitor.failoverd(*command.split(), "--yes", check=False, timeout_s=300)
-        assert result.returncode == 0, f"status advised {taken}:\n{result.stdout}{result.stderr}"
+def forget_the_replication_password(lab):
+    """Replace the password's file, and reboot failoverd's host before setup has applied it."""
+    cluster = InstalledCluster.build(lab, keeper=True)
+    monitor = cluster.monitor
+    monitor.run(["sh", "-c", "echo rotated0123456789abcdef >/etc/failoverd/replication; sync"])
+    cluster.reboot(monitor)
+    wait_until_booted(cluster, monitor)
+    cluster.wait_until(lambda: commands(cluster) == ["failoverd setup"], 60, "setup is advised")
+    cluster.wait_until(lambda: cluster.status()["dead_man"]["armed"], 120, "the switch is armed")
+    return cluster
+
+
+def commands(cluster, field="repair_steps"):
+    return [step["command"] for step in cluster.status()[field]]
+
+
+def test_reboot_does_not_hand_over_while_the_keeper_is_locked_out(lab):
+    cluster = forget_the_replication_password(lab)
+    primary = cluster.primary
+    cluster.shut_down(primary)
+    cluster.wait_until(lambda: cluster.status()["blocked"], 60, "the failover is declined")
+    cluster.power_on(primary)
+
+    cluster.wait_for_writes(60)
+    assert not cluster.promotions()
+    cluster.monitor.failoverd("setup", "--yes", timeout_s=300)
     cluster.wait_until_protected()
     cluster.assert_nothing_lost()
 
 
 def test_setup_finishes_a_rotation_although_commits_hang(lab):
-    cluster = InstalledCluster.build(lab, keeper=True)
-    old, monitor = cluster.primary, cluster.monitor
-    monitor.run(["sh", "-c", "echo rotated0123456789abcdef >/etc/failoverd/replication; sync"])
-    cluster.reboot(monitor)  # The daemon forgets the earlier password, so the keeper is locked out.
-    wait_until_booted(cluster, monitor)
-    cluster.wait_until(lambda: cluster.status()["dead_man"]["armed"], 120, "the switch is armed")
-    cluster.shut_down(old)
+    cluster = forget_the_replication_password(lab)
+    old = cluster.primary
+    cluster.power_off(old)
     cluster.wait_until(
-        lambda: cluster.promotions() and cluster.status()["commits_hang"], 90, "commits hang"
+        lambda: cluster.promotions() and commands(cluster, "next_steps") == ["failoverd setup"],
+        90,
+        "commits hang, and setup is advised",
     )
 
-    assert_skips(monitor, old.name)
+    assert_skips(cluster.monitor, old.name)
     cluster.wait_for_writes(60)
     cluster.power_on(old)
     cluster.wait_until_protected(180)
+    cluster.assert_never_two_primaries()
+    cluster.assert_nothing_lost()
+
+
+def test_setup_starts_a_standby_that_was_down_during_a_rotation(lab):
+    cluster = InstalledCluster.build(lab)
+    standby, monitor = cluster.standbys[0], cluster.monitor
+    standby.systemctl("stop", standby.service)
+    monitor.run(["sh", "-ec", REPLACE_SECRETS])
+    cluster.reboot(monitor)  # The daemon now has no secret that any host accepts.
+    wait_until_booted(cluster, monitor)
+    cluster.wait_until(lambda: cluster.status()["state"] != "starting", 60, "it has probed")
+
+    monitor.failoverd("setup", "--yes", timeout_s=300)
+
+    cluster.wait_until_protected()
+    assert len((standby.home / ".ssh/authorized_keys").read_text().splitlines()) == 1
+
+
+def test_node_that_is_reverted_to_its_time_as_primary_rejoins(lab):
+    cluster = InstalledCluster.build(lab, settings={"rejoin_delay": "5s"})
+    pg1, pg2 = cluster.servers
+    image = lab.directory / "image"
+    pg1.save_disks(image)
+    cluster.wait_until_protected()
+    cluster.monitor.failoverd("switchover", "--yes", timeout_s=120)
+    cluster.wait_until_protected()
+    cluster.power_off(pg1)
+    pg1.restore_disks(image)
+    cluster.power_on(pg1)
+    cluster.wait_until(lambda: cluster.status()["nodes"]["pg1"]["guard"] == "ours", 60, "a guard")
+
+    cluster.wait_until_protected(120)
+    assert cluster.primary is pg2
     cluster.assert_never_two_primaries()
     cluster.assert_nothing_lost()

@@ -31,3 +31,14 @@ def test_phase_is_named_once_while_its_amounts_change(is_older_daemon, capsys):
         display.show({"job_detail": detail, "progress": progress})
     lines = capsys.readouterr().out.splitlines()
     assert [line for line in lines if "pg2" in line] == ["pg2 is being copied."]
+
+
+def test_copy_is_not_followed_for_ever_while_its_host_refuses(monkeypatch, capsys):
+    node = {"job": "rejoining", "stands_by": False, "host": "refused", "job_detail": ""}
+    status = {"nodes": {"pg2": {**node, "progress": None}}}
+    seconds = iter(range(1000))
+    monkeypatch.setattr(copy_progress, "polls", lambda *_: ((status, at) for at in seconds))
+    with pytest.raises(SystemExit) as ended:
+        copy_progress.follow_copy(SimpleNamespace(wait=True, timeout_s=0.0), "pg2")
+    assert (ended.value.code, next(seconds)) == (4, 302)
+    assert "does not respond" in capsys.readouterr().out

@@ -62,7 +62,7 @@ def test_run_that_skips_steps_does_not_report_ready(tmp_path, monkeypatch, reins
     options = Options((), tmp_path / "config.yaml", start_gate=True)
     stopped, run = Found(Shell(""), "pg1", ()), run_with(options, SimpleNamespace(select=str))
     with tracked() as changes:
-        skipped = discovery._reinstall_while_down(run, CLUSTER, [stopped])
+        skipped = discovery._reinstall_while_down(run, CLUSTER, [stopped], {})
         check.check_result(run, (), is_complete=not skipped, has_added=True)
     assert changes.details == details
 
@@ -77,11 +77,9 @@ def discover_stopped_node(tmp_path, monkeypatch, *, is_primary):
     return discovery.discover(run_with(Options((), file), daemon), SimpleNamespace(to=str))
 
 
-def test_operator_is_not_told_to_start_a_replaced_primary(tmp_path, monkeypatch, capsys):
-    assert discover_stopped_node(tmp_path, monkeypatch, is_primary=False).skipped_nodes == ["pg1"]
-    output = "".join(capsys.readouterr())
-    assert "once it streams" in output
-    assert "Start it" not in output
+def test_operator_is_not_told_to_start_a_replaced_primary(tmp_path, monkeypatch):
+    skipped = discover_stopped_node(tmp_path, monkeypatch, is_primary=False).skipped_nodes
+    assert skipped == {"pg1": "its server is not running."}
 
 
 def test_stopped_primary_is_not_skipped(tmp_path, monkeypatch):
