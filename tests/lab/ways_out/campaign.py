@@ -1,5 +1,7 @@
 """Plays pairs of a situation and an ending, with an operator who does only what `status` says.
 
+The operator first brings the writes back (on_call.py), and then the protection (way_back.py).
+
     python -m tests.lab.ways_out.campaign [--seeds 100] [--first 1] [--labs 3] [--only WORD...]
                                           [--drawn [--patroni]]
 
@@ -133,7 +135,8 @@ def summary(results: dict[Trial, Result]) -> str:
             counts.setdefault(name, Counter())[trial.pair.layout.has_keeper] += 1
     lines = [f"{'':34}{'all':>5}{'with the keeper':>17}"]
     lines += [f"{name:34}{count.total():5}{count[True]:17}" for name, count in counts.items()]
-    return "\n".join(lines)
+    most = max((result.commands for result in results.values()), default=0)
+    return "\n".join([*lines, f"The most commands that any pair needed: {most}"])
 
 
 def parse_options() -> argparse.Namespace:

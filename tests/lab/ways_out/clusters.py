@@ -40,6 +40,10 @@ def publish_names(cluster: InstalledCluster, servers: Iterable[PoweredServer]) -
         host.path("/etc/hosts").write_text(f"127.0.0.1 localhost\n127.0.1.1 {host.name}\n{records}")
 
 
+def link_next_major(server: PoweredServer) -> None:
+    server.run(["ln", "-s", programs_of_conda(NEXT_MAJOR), f"/usr/lib/postgresql/{NEXT_MAJOR}"])
+
+
 def boot_cluster(lab: Lab, layout: Layout, images: Path) -> InstalledCluster:
     """Return a protected cluster with running clients. Missing images are created in `images`."""
     directory = images / str(layout)

@@ -41,6 +41,9 @@ class Failure(enum.StrEnum):
     SILENT_LOSS = "lost commits without a warning"
     SILENT_OUTAGE = "outage not reported"
     NOTHING_NAMED = "nothing named to bring back"
+    NO_ADVICE = "neither a step nor an activity"
+    CIRCLE = "advice goes in a circle"
+    UNPROTECTED = "not protected again"
 
 
 class Operator:
@@ -136,10 +139,10 @@ class Operator:
                 self._world.note(f"{server.name} is lost for good.")
                 return False
             self.performed.append(step)
-            self._perform(step)
+            self.perform(step)
         return True
 
-    def _perform(self, step: Step) -> None:
+    def perform(self, step: Step) -> None:
         cluster, action, node = self._cluster, Action(step["action"]), step["node"]
         if action is Action.CONFIGURE:
             self._repair(action, node)  # The edit comes before the reload.

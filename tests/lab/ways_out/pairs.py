@@ -11,12 +11,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Self, TypeVar
 
+from failoverd.core.reporting.next_steps import Action
 from tests.lab.harness.checks.figures import reports_since
 from tests.lab.ways_out.clusters import Layout
 from tests.lab.ways_out.complications import COMPLICATIONS
 from tests.lab.ways_out.endings import ENDINGS
 from tests.lab.ways_out.on_call import Failure, Operator
 from tests.lab.ways_out.situations import SITUATIONS
+from tests.lab.ways_out.way_back import WayBack
 from tests.lab.ways_out.world import World
 
 Card = TypeVar("Card")
@@ -43,6 +45,11 @@ class Result:
     took_s: float
     """The time from the primary's end until writes worked or the operator gave up."""
 
+    @property
+    def commands(self) -> int:
+        """The number of steps that are commands, which is all but an action and its node."""
+        return sum(step.partition(" ")[0] not in set(Action) for step in self.steps)
+
 
 @dataclass(frozen=True, slots=True)
 class Pair:
@@ -50,6 +57,8 @@ class Pair:
     ending: str
     layout: Layout
     complication: str = ""
+    seed: int = 0
+    """With a seed, the operator goes on until the cluster is protected again."""
 
     @classmethod
     def of_seed(cls, seed: int) -> Self:
@@ -62,7 +71,7 @@ class Pair:
             situation.standbys or _deal([1, 1, 1, 1, 1, 2], seed),
         )
         complication = _deal([*COMPLICATIONS, *[""] * 3 * len(COMPLICATIONS)], seed)
-        return cls(name, ending, layout, complication)
+        return cls(name, ending, layout, complication, seed)
 
     def __str__(self) -> str:
         parts = (self.situation, self.ending, self.complication, str(self.layout))
@@ -71,7 +80,10 @@ class Pair:
     def play(self, world: World) -> Result:
         cluster = world.cluster
         cluster.lab.allow_two_primaries("an old primary may continue once its successor is lost")
+        world.draw.seed(self.seed)
+        reboot = _MonitorReboot(world, self.seed)
         SITUATIONS[self.situation].prepare(world)
+        reboot.if_at(Moment.BEFORE_ENDING)
         primary = cluster.primary
         if self.complication:
             world.note(f"{self.complication} on {world.standby.name}")
@@ -80,6 +92,7 @@ class Pair:
         ENDINGS[self.ending](world, primary)
         for finish in world.after_ending:
             finish()
+        reboot.if_at(Moment.DURING_OUTAGE)
         cluster.wait_until(lambda: cluster.status().get("state"), 60, "the daemon answers")
         world.ended_at = time.time()
 
@@ -89,6 +102,11 @@ class Pair:
         world.note(f"Writes work on {cluster.primary.name}." if has_writes else "Writes stay down.")
         _judge_primaries(world, operator)
         lost_commits = _judge_loss(world, operator) if has_writes else 0
+        if self.seed and has_writes and not operator.failures:
+            reboot.if_at(Moment.AFTER_OUTAGE)
+            WayBack(world, operator, lambda: reboot.if_at(Moment.AFTER_STEP)).follow()
+            if len(writable := world.writable()) > 1:
+                operator.fail(Failure.TWO_PRIMARIES, f"{' and '.join(writable)} accept writes")
         outcome = Outcome.WITH_STEPS if operator.performed else Outcome.ALONE
         if operator.failures or not has_writes:
             outcome = Outcome.FAILED if operator.failures else Outcome.NOTHING_COULD_SERVE
@@ -96,6 +114,32 @@ class Pair:
             step["command"] or f"{step['action']} {step['node']}" for step in operator.performed
         ]
         return Result(outcome, dict(operator.failures), steps, lost_commits, took_s)
+
+
+class Moment(enum.Enum):
+    BEFORE_ENDING = enum.auto()
+    DURING_OUTAGE = enum.auto()
+    AFTER_OUTAGE = enum.auto()
+    AFTER_STEP = enum.auto()
+
+
+class _MonitorReboot:
+    """Reboots failoverd's host once, at a drawn moment, for half of the seeds."""
+
+    def __init__(self, world: World, seed: int) -> None:
+        self._world = world
+        self._moment = _deal([*Moment, *[None] * len(Moment)], seed) if seed else None
+
+    def if_at(self, moment: Moment) -> None:
+        world, cluster = self._world, self._world.cluster
+        if moment is not self._moment or not cluster.monitor.is_on:
+            return
+        self._moment = None
+        time.sleep(world.draw.uniform(0, 4))
+        world.note("failoverd's host reboots.")
+        cluster.reboot(cluster.monitor)
+        cluster.monitor.wait_for_systemd()
+        cluster.wait_until(lambda: cluster.status().get("state"), 60, "the daemon answers")
 
 
 def _deal(deck: Sequence[Card], seed: int) -> Card:

@@ -9,11 +9,10 @@ from datetime import UTC, datetime, timedelta
 
 from failoverd.core.reporting.next_steps import Action
 from tests.lab.harness.clusters.booted import RECOVERY_S
-from tests.lab.harness.hosts.majors import programs_of_conda
 from tests.lab.harness.hosts.monitor import STATE_DIR
 from tests.lab.harness.hosts.powered import PoweredServer
 from tests.lab.harness.operators.safeguards import SSH_PORT
-from tests.lab.ways_out.clusters import DOMAIN, NEXT_MAJOR
+from tests.lab.ways_out.clusters import DOMAIN, NEXT_MAJOR, link_next_major
 from tests.lab.ways_out.world import Repair, World
 
 WRITE_WAL = """
@@ -27,6 +26,12 @@ UPGRADE = (
     "PGOPTIONS='-c synchronous_commit=local'"
     f" pg_upgradecluster --method=link -v {NEXT_MAJOR} 15 main"
 )
+REPLACE_SECRETS = """
+cd /etc/failoverd
+for file in password replication; do openssl rand -hex 16 >$file; done
+ssh-keygen -q -t ed25519 -N '' -f new_key
+cat new_key >id_ed25519 && rm new_key new_key.pub && sync
+"""
 ANY_REPAIR = (Action.REPAIR_ACCESS, Action.REPAIR_SERVER)
 
 
@@ -167,8 +172,7 @@ def held_for_upgrade(world: World) -> None:
 
     def upgrade() -> None:
         for server in world.cluster.servers:
-            programs = programs_of_conda(NEXT_MAJOR)
-            server.run(["ln", "-s", programs, f"/usr/lib/postgresql/{NEXT_MAJOR}"])
+            link_next_major(server)
         primary.run(["sh", "-c", UPGRADE], timeout_s=200)
         primary.systemctl("start", f"postgresql@{NEXT_MAJOR}-main")  # If the old one was stopped.
 
@@ -259,6 +263,44 @@ def standby_being_added(world: World) -> None:
     newcomer.run(["pg_dropcluster", "15", "main"])
     world.start_failoverd("add", f"{newcomer.name}.{DOMAIN}", "--max-rate", "1MB", "--yes")
     cluster.wait_until(lambda: newcomer.processes("pg_basebackup"), 90, "the copy has begun")
+
+
+def _interrupt(world: World, within_s: float, *words: str) -> None:
+    """Run a command, and kill it at a drawn moment, as the loss of its terminal would."""
+    limit_s = world.draw.uniform(0.5, within_s)
+    command = ["timeout", "-s", "KILL", f"{limit_s:.1f}", "failoverd", *words]
+    result = world.cluster.monitor.run(command, check=False, timeout_s=within_s + 30)
+    world.note(f"(situation) {' '.join(command)}\n{result.stdout}{result.stderr}")
+
+
+@situation()
+def rotation_interrupted(world: World) -> None:
+    world.cluster.monitor.run(["sh", "-ec", REPLACE_SECRETS])
+    _interrupt(world, 10, "setup", "--yes")
+
+
+@situation()
+def password_not_applied(world: World) -> None:
+    monitor = world.cluster.monitor
+    monitor.run(["sh", "-c", "openssl rand -hex 16 >/etc/failoverd/replication; sync"])
+
+
+@situation()
+def setting_interrupted(world: World) -> None:
+    _interrupt(world, 8, "set", "shared_buffers=24MB", "--restart", "--yes")
+
+
+@situation(standbys=2)
+def removal_interrupted(world: World) -> None:
+    _interrupt(world, 6, "remove", world.cluster.standbys[-1].name, "--yes")
+
+
+@situation(standbys=2)
+def addition_interrupted(world: World) -> None:
+    newcomer = world.cluster.standbys[-1]
+    world.failoverd("remove", newcomer.name, "--yes")
+    newcomer.run(["pg_dropcluster", "15", "main"])
+    _interrupt(world, 10, "add", f"{newcomer.name}.{DOMAIN}", "--yes")
 
 
 # The jobs that follow a failover or a fence
@@ -431,6 +473,21 @@ def standby_restored(world: World) -> None:
     cluster.power_on(standby)
     cluster.wait_until(lambda: standby.in_recovery, 60, "the restored standby runs")
     _heal_after_ending(world)
+
+
+@situation()
+def standby_reverted_to_primary(world: World) -> None:
+    """Boot the old primary from an image of the time before its switchover."""
+    cluster, old = world.cluster, world.cluster.primary
+    image = cluster.lab.directory / "image"
+    old.save_disks(image)
+    cluster.wait_until_protected()
+    world.failoverd("switchover", "--yes")
+    cluster.wait_until_protected()
+    cluster.power_off(old)
+    old.restore_disks(image)
+    cluster.power_on(old)
+    time.sleep(world.draw.uniform(1, 15))
 
 
 # failoverd's own host

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import shlex
 import time
 from collections.abc import Callable
@@ -43,6 +44,8 @@ class World:
     began_at: float = field(default_factory=time.time)
     ended_at: float = 0.0
     """When the primary had ended and the daemon was running."""
+    draw: random.Random = field(default_factory=random.Random)
+    """Chooses the moments at which procedures are interrupted."""
     _notes: list[str] = field(default_factory=list)
 
     def note(self, text: str) -> None:
