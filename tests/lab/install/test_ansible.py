@@ -18,8 +18,10 @@ from tests.lab.harness.hosts.package import (
     install,
 )
 from tests.lab.harness.hosts.powered import DebianServer
+from tests.lab.harness.hosts.server import MONITOR_ROLE
 from tests.lab.harness.machine import run
 from tests.lab.harness.operators.ansible import SECRETS, ControlNode
+from tests.lab.harness.operators.replacement import replace_with_empty_host
 from tests.lab.harness.python_tree import CHECKOUT
 from tests.support.releases import PREVIOUS
 from tests.support.written import block
@@ -28,6 +30,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest
 
 CHECK, APPLY = block("automation.md", "--check", __file__).splitlines()
 ROTATE = block("automation.md", "failoverd_rotate_secrets", __file__).strip()
+REPLACE = block("automation.md", "failoverd_replaced_nodes", __file__).strip()
 LATER = f"{__version__}.1"
 LIGHT_LOAD = {"rate": 5, "reconnect_pause_s": 1}
 DEPENDENCIES = """\
@@ -190,6 +193,75 @@ def test_role_manages_a_cluster_through_its_life(lab):
     cluster.wait_until_protected()
     control.assert_logs_have_no_secret()
     cluster.assert_nothing_lost()
+
+
+def repair_drift(cluster, control):
+    parameters = {"work_mem": "12MB", "log_lock_waits": True, "log_line_prefix": "%m [%p] "}
+    control.variables["failoverd_postgres_parameters"] = parameters
+    predict_and_apply_parameters(control)
+    standby = cluster.standbys[0]
+    standby.sql("alter system reset work_mem; select pg_reload_conf()")
+    predict_and_apply_parameters(control)
+    for server in cluster.servers:
+        assert server.sql("show work_mem; show log_lock_waits").split() == ["12MB", "on"]
+    assert_converged(control)
+
+
+def predict_and_apply_parameters(control):
+    assert control.play(f"{APPLY} --check").changes == 1
+    assert control.play(APPLY).changes == 1
+
+
+def replace_the_primarys_host(cluster, control):
+    old = cluster.primary
+    cluster.wait_until_protected()
+    cluster.power_off(old)
+    cluster.wait_until(lambda: cluster.primary is not old, RECOVERY_S, "the standby takes over")
+    new = replace_with_empty_host(cluster, old)
+    new.run(["sh", "-c", "pg_createcluster 15 main --start -- -N >/dev/null 2>&1 </dev/null"])
+    control.admit(new)
+    cluster.wait_until(lambda: cluster.status()["nodes"][new.name]["changed"], 60, "it is seen")
+    assert_refused(control, "failoverd_replaced_nodes")
+    apply_a_change(control, REPLACE)
+    cluster.wait_until_protected()
+    assert new.sql("show work_mem") == "12MB"
+    assert_converged(control, REPLACE)
+
+
+def test_role_repairs_parameters_and_replaces_a_host(lab):
+    cluster = PackagedCluster(lab, 1, DebianServer)
+    cluster.create_cluster(with_standbys=False)
+    control = ControlNode(cluster, debian_package())
+    apply_a_change(control)
+    cluster.start_clients(**LIGHT_LOAD)
+    repair_drift(cluster, control)
+    replace_the_primarys_host(cluster, control)
+    cluster.assert_nothing_lost()
+
+
+def test_role_sets_up_two_clusters_on_one_monitor(lab):
+    cluster = PackagedCluster(lab, 3, DebianServer)
+    cluster.create_cluster(with_standbys=False)
+    pg3, pg4 = cluster.servers[2:]
+    pg3.initdb_primary(pg3.log_settings)
+    pg3.sql(f"drop owned by {MONITOR_ROLE}; drop role {MONITOR_ROLE}")
+    pg3.finish_installation()
+    control = ControlNode(cluster, debian_package())
+    control.inventory["billing"] = {
+        "hosts": {s.name: {"ansible_host": s.address} for s in (pg3, pg4)}
+    }
+    del control.variables["failoverd_health_port"]
+    (control.project / "playbook.yml").write_text(block("automation.md", "billing", __file__))
+
+    apply_a_change(control)
+
+    statuses = json.loads(cluster.monitor.failoverd("status", "--json").stdout)
+    assert {status["cluster"]: list(status["nodes"]) for status in statuses} == {
+        "main": ["pg1", "pg2"],
+        "billing": ["pg3", "pg4"],
+    }
+    cluster.monitor.failoverd("check")
+    assert_converged(control)
 
 
 def later_debian_package(directory):

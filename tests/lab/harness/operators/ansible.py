@@ -118,6 +118,14 @@ class ControlNode:
         (self._home / "known_hosts").write_text(known_hosts)
         cluster.sync()
 
+    def admit(self, host: PoweredHost) -> None:
+        """Prepare a host that replaces another, as its provisioning would."""
+        host.run(["sh", "-ec", ADD_USER], input=(self._home / "id_ed25519.pub").read_text())
+        file = self._home / "known_hosts"
+        run(["ssh-keygen", "-R", host.address, "-f", file])
+        public = host.run(["cat", "/etc/ssh/ssh_host_ed25519_key.pub"]).stdout
+        file.write_text(f"{file.read_text()}{host.address} {public}")
+
     def _create_vault(self) -> None:
         (self._home / "vault-password").write_text("lab\n")
         vault = self.project / "group_vars/failoverd/vault.yml"

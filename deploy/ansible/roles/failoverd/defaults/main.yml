@@ -7,10 +7,12 @@ failoverd_package: failoverd
 failoverd_cluster_name: main
 failoverd_node_group: postgres
 failoverd_removed_nodes: []
+failoverd_replaced_nodes: []
 failoverd_move_aside: false
 
 failoverd_cluster: {}
 failoverd_daemon: {}
+failoverd_postgres_parameters: {}
 failoverd_health_port: 0
 failoverd_pg_hba_is_templated: false
 

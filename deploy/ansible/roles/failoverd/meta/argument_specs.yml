@@ -25,7 +25,7 @@ argument_specs:
         type: str
         default: failoverd
       failoverd_cluster_name:
-        description: The cluster's name in the configuration.
+        description: The cluster's name in the configuration. For several clusters, apply the role once for each.
         type: str
         default: main
       failoverd_node_group:
@@ -34,6 +34,13 @@ argument_specs:
         default: postgres
       failoverd_removed_nodes:
         description: The nodes to take out of the cluster. No other node is ever removed.
+        type: list
+        elements: str
+        default: []
+      failoverd_replaced_nodes:
+        description:
+          - The nodes whose old hosts are gone for good. Their new host keys are trusted, and their
+            empty hosts become standbys. This implies I(failoverd_move_aside).
         type: list
         elements: str
         default: []
@@ -49,6 +56,12 @@ argument_specs:
         default: {}
       failoverd_daemon:
         description: The C(daemon) section. A change restarts the daemon.
+        type: dict
+        default: {}
+      failoverd_postgres_parameters:
+        description:
+          - PostgreSQL's parameters, which C(failoverd set) gives these values on every node. A null
+            value resets one. The role restarts no server.
         type: dict
         default: {}
       failoverd_health_port:

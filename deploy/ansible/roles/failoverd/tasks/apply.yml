@@ -24,8 +24,21 @@
     - __failoverd_running is mapping
     - (__failoverd_running.differences + __failoverd_rotated_secrets) | length > 0
 
+- name: Set PostgreSQL's parameters
+  ansible.builtin.command:
+    argv: >-
+      {{ __failoverd_program + ['set', '--json', '--dry-run' if ansible_check_mode else '--yes']
+         + lookup('ansible.builtin.template', 'parameters.yaml.j2') | from_yaml }}
+  register: __failoverd_parameters
+  changed_when: (__failoverd_parameters.stdout | default('{}', true) | from_json).changed | default(false)
+  check_mode: false
+  when:
+    - failoverd_postgres_parameters | length > 0
+    - not (ansible_check_mode and (__failoverd_is_predicted or __failoverd_result is changed))
+
 - name: Check that the cluster is ready for a failover
-  ansible.builtin.command: failoverd check
+  ansible.builtin.command:
+    argv: "{{ __failoverd_program + ['check'] }}"
   register: __failoverd_check
   until: __failoverd_check.rc == 0
   retries: 3
@@ -35,4 +48,4 @@
   when:
     - failoverd_require_ready | bool
     - not (ansible_check_mode and (__failoverd_is_predicted or __failoverd_result is changed))
-    - __failoverd_reload is changed or not (__failoverd_result.stdout | from_json).ready | default(false)
+    - __failoverd_reload is changed or __failoverd_parameters is changed or not (__failoverd_result.stdout | from_json).ready | default(false)

@@ -8,7 +8,7 @@
 - name: Add the node {{ __failoverd_node }}
   ansible.builtin.command:
     argv: >-
-      {{ ['failoverd', 'add', __failoverd_nodes[__failoverd_node].host, '--name', __failoverd_node, '--yes', '--json']
+      {{ __failoverd_program + ['add', __failoverd_nodes[__failoverd_node].host, '--name', __failoverd_node, '--yes', '--json']
          + __failoverd_add_options }}
   register: __failoverd_add
   changed_when: (__failoverd_add.stdout | default('{}', true) | from_json).changed | default(false)
@@ -16,7 +16,7 @@
 
 - name: Remove the node {{ __failoverd_node }}
   ansible.builtin.command:
-    argv: [failoverd, remove, "{{ __failoverd_node }}", --yes, --json]
+    argv: "{{ __failoverd_program + ['remove', __failoverd_node, '--yes', '--json'] }}"
   register: __failoverd_remove
   changed_when: (__failoverd_remove.stdout | default('{}', true) | from_json).changed | default(false)
   when: __failoverd_node in __failoverd_leaving

@@ -24,7 +24,8 @@
   # never added.
   rescue:
     - name: Read which nodes the daemon monitors now
-      ansible.builtin.command: failoverd status --json
+      ansible.builtin.command:
+        argv: "{{ __failoverd_program + ['status', '--json'] }}"
       register: __failoverd_status_now
       changed_when: false
 
@@ -38,5 +39,6 @@
         msg: >-
           {{ ansible_failed_result.stderr | default('') or 'The nodes were not changed as wanted. The reason is above.' }}
           {% for node in __failoverd_leaving | reject('in', (__failoverd_status_now.stdout | from_json).nodes) %}
-          The daemon no longer monitors {{ node }}, so the next run skips it. To finish its removal, run: failoverd remove {{ node }}
+          The daemon no longer monitors {{ node }}, so the next run skips it. To finish its removal, run:
+          failoverd remove {{ node }} --cluster {{ failoverd_cluster_name }}
           {% endfor %}

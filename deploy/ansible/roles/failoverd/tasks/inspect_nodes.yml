@@ -15,7 +15,7 @@
       otherwise: failoverd_package_file must end with .deb or .rpm.
     - holds: >-
         {{ ansible_play_hosts_all | map('extract', hostvars) | map(attribute='failoverd_node_group', default=failoverd_node_group)
-           | select('eq', failoverd_node_group) | list | length == 1 }}
+           | select('eq', failoverd_node_group) | list | length <= 1 }}
       otherwise: Several hosts would monitor the group {{ failoverd_node_group }}. Give each host its own failoverd_node_group.
   loop_control:
     label: inventory
@@ -47,11 +47,13 @@
     __failoverd_clusters: "{{ __failoverd_running | map(attribute='cluster') | list or __failoverd_stopped | list }}"
     __failoverd_known: "{{ __failoverd_monitored.nodes | default({}) | list }}"
     __failoverd_hold: "{{ __failoverd_monitored.hold | default({}, true) }}"
-    __failoverd_primary: "{{ __failoverd_running | map(attribute='primary') | list }}"
+    __failoverd_primary: "{{ __failoverd_own | map(attribute='primary') | list }}"
+    __failoverd_states: "{{ __failoverd_own[0].nodes if __failoverd_own else {} }}"
   vars:
     __failoverd_running: "{{ [__failoverd_status.stdout | from_json] | flatten if __failoverd_status.rc == 0 else [] }}"
+    __failoverd_own: "{{ __failoverd_running | selectattr('cluster', 'eq', failoverd_cluster_name) | list }}"
     __failoverd_stopped: "{{ __failoverd_sections if __failoverd_unit.stat.exists | default(false) else {} }}"
-    __failoverd_monitored: "{{ __failoverd_running[0] if __failoverd_running else __failoverd_stopped[failoverd_cluster_name] | default({}) }}"
+    __failoverd_monitored: "{{ __failoverd_own[0] if __failoverd_own else __failoverd_stopped[failoverd_cluster_name] | default({}) }}"
 
 - name: Refuse a run that would harm the cluster
   ansible.builtin.assert:
@@ -59,10 +61,14 @@
     fail_msg: "{{ item.otherwise }}"
     quiet: true
   loop:
-    - holds: "{{ __failoverd_clusters in [[], [failoverd_cluster_name]] }}"
+    - holds: "{{ __failoverd_is_templated or __failoverd_clusters in [[], [failoverd_cluster_name]] }}"
       otherwise: >-
         This daemon monitors {{ __failoverd_clusters | join(', ') }}, and the role would leave only {{ failoverd_cluster_name }}.
-        It manages one cluster per host, which failoverd_cluster_name names.
+        To let the role keep the other clusters, first add `templated: [config.yaml]` to the configuration.
+    - holds: "{{ __failoverd_changed_hosts | length == 0 }}"
+      otherwise: >-
+        These nodes have a new SSH host key: {{ __failoverd_changed_hosts | join(', ') }}.
+        If their old hosts are gone for good, add them to failoverd_replaced_nodes.
     # `failoverd setup` would finish a major upgrade that its operator is still testing.
     - holds: "{{ __failoverd_hold | length == 0 }}"
       otherwise: "A restore or a major upgrade is in progress. Finish it first. For the next step, run: failoverd status"
@@ -77,4 +83,7 @@
   loop_control:
     label: cluster
   vars:
+    __failoverd_changed_hosts: >-
+      {{ __failoverd_states | dict2items | selectattr('value.changed.host_key', 'defined') | map(attribute='key')
+         | reject('in', failoverd_replaced_nodes + failoverd_removed_nodes) | list }}
     __failoverd_unlisted: "{{ __failoverd_known | difference(__failoverd_inventory + failoverd_removed_nodes) | sort }}"

@@ -43,6 +43,6 @@
     quiet: true
   vars:
     __failoverd_down: >-
-      {{ (__failoverd_status.stdout | from_json).nodes | dict2items | rejectattr('value.up') | map(attribute='key')
+      {{ __failoverd_states | dict2items | rejectattr('value.up') | map(attribute='key')
          | select('in', __failoverd_wanted) | list }}
   when: __failoverd_rotated_secrets | length > 0 and __failoverd_is_running

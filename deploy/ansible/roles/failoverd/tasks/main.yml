@@ -18,6 +18,12 @@
   vars:
     __failoverd_files: "{{ __failoverd_new_secrets }}"
 
+- name: Accept the hosts that have been replaced
+  ansible.builtin.include_tasks: replace_node.yml
+  loop: "{{ __failoverd_states | dict2items | rejectattr('value.up') | map(attribute='key') | select('in', failoverd_replaced_nodes) | list }}"
+  loop_control:
+    loop_var: __failoverd_node
+
 - name: Add and remove nodes
   ansible.builtin.include_tasks: change_nodes.yml
   when: (__failoverd_joining + __failoverd_leaving) | length > 0

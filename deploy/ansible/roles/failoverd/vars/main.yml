@@ -17,6 +17,7 @@ __failoverd_cluster_defaults:
 __failoverd_config: /etc/failoverd/config.yaml
 __failoverd_document: "{{ __failoverd_installed.content | default('') | b64decode | from_yaml or {} }}"
 __failoverd_sections: "{{ __failoverd_document.clusters | default({}) }}"
+__failoverd_is_templated: "{{ 'config.yaml' in __failoverd_document.templated | default([]) }}"
 
 # `groups` does not depend on --limit or on which hosts are reachable.
 __failoverd_inventory: "{{ groups[failoverd_node_group] | default([]) }}"
@@ -25,13 +26,15 @@ __failoverd_joining: "{{ __failoverd_wanted | reject('in', __failoverd_known) | 
 __failoverd_leaving: "{{ __failoverd_known | select('in', failoverd_removed_nodes) | list }}"
 __failoverd_new_secrets: "{{ __failoverd_changed_secrets | reject('in', __failoverd_rotated_secrets) | list }}"
 
+__failoverd_program: [failoverd, --cluster, "{{ failoverd_cluster_name }}"]
 __failoverd_setup:
-  - [failoverd, setup, --json, --start-gate]
+  - "{{ __failoverd_program }}"
+  - [setup, --json, --start-gate]
   - "{{ ['--keeper'] if failoverd_cluster.keeper | default(none) is not none else [] }}"
   - "{{ ['--health-port', failoverd_health_port | string] if failoverd_health_port | int else [] }}"
   - "{{ ['--port', failoverd_cluster.postgres.port | string] if failoverd_cluster.postgres.port is defined else [] }}"
   - "{{ __failoverd_add_options }}"
-__failoverd_add_options: "{{ ['--move-aside'] if failoverd_move_aside | bool else [] }}"
+__failoverd_add_options: "{{ ['--move-aside'] if failoverd_move_aside | bool or failoverd_replaced_nodes else [] }}"
 
 # Two builds can have one version number, so the contents are compared.
 __failoverd_formats:
