@@ -110,6 +110,9 @@ RENEWED_AFTER_S = 600.0
 Connections are replaced only by the periodic readiness checks, which do not run during an incident.
 """
 
+NO_LOGIN_S = 330.0
+"""How long an old connection outlives the failure of the login that should replace it."""
+
 SESSIONS_AT_ONCE = 6
 """Sessions per connection. OpenSSH's MaxSessions defaults to 10.
 
@@ -252,12 +255,13 @@ class SshHost(Host):
         self.priority = Priority.STANDBY
         self._used_at = Instant(-math.inf)
         self._was_hung_up = False
+        self._refused_since: Instant | None = None
         self._sessions = asyncio.Semaphore(SESSIONS_AT_ONCE)
         self._ahead: dict[tuple[str, ...], _ShellAhead] = {}
 
     async def call(self, verb: str, arguments: Mapping[str, str], **how: Any) -> HostAnswer:
         if verb == "readiness":
-            self._drop_old_connections(self._monotonic())
+            await self._renew_connections()
         return await super().call(verb, arguments, **how)
 
     def _why(self, error: Exception) -> Failure:
@@ -375,6 +379,27 @@ class SshHost(Host):
 
     def log_in_again(self) -> None:
         self._drop_old_connections(Instant(math.inf))
+
+    async def _renew_connections(self) -> None:
+        """Log in anew before the old connections are dropped, and keep them if that fails.
+
+        The last five minutes before a scheduled shutdown forbid logins, but its switchover needs a
+        connection. A refusal that outlasts them is a fault, which the next call must meet.
+        """
+        now = self._monotonic()
+        usable = [line for line in self._open if line.usable]
+        if usable and all(now - line.opened_at > RENEWED_AFTER_S for line in usable):
+            try:
+                await self._new_connection()
+            except asyncssh.HostKeyNotVerifiable:
+                pass
+            except (asyncssh.Error, OSError, ValueError):
+                self._refused_since = self._refused_since or now
+                if now - self._refused_since < NO_LOGIN_S:
+                    now = Instant(-math.inf)  # Only a replaced key drops a connection.
+        if now > -math.inf:
+            self._refused_since = None
+        self._drop_old_connections(now)
 
     def _drop_old_connections(self, now: Instant) -> None:
         """Drop the connections that are old, or were opened with a key that has been replaced."""

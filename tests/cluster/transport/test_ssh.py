@@ -274,6 +274,23 @@ async def test_readiness_call_renews_an_old_connection_with_the_current_key_file
 
 
 @needs_sshd
+async def test_old_connection_is_kept_for_a_while_if_its_renewal_is_refused(
+    sshd, keys, connect, monkeypatch
+):
+    async def refuse():
+        raise asyncssh.PermissionDenied("System is going down")
+
+    host = connect(keys.address(sshd.port))
+    assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
+    monkeypatch.setattr(ssh, "RENEWED_AFTER_S", 0.0)
+    monkeypatch.setattr(host, "_connect", refuse)
+    assert (await host.call("readiness", REACH, timeout_s=10)).outcome is Outcome.OK
+    assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
+    monkeypatch.setattr(ssh, "NO_LOGIN_S", 0.0)
+    assert (await host.call("readiness", REACH, timeout_s=10)).outcome is Outcome.MISCONFIGURED
+
+
+@needs_sshd
 async def test_wrong_host_key_is_rejected(sshd, keys, connect):
     host = connect(keys.address(sshd.port, known_key=keys.of_client))
     answer = await host.call("reach", REACH, timeout_s=10)
