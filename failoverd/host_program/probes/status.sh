@@ -147,11 +147,16 @@ say_oldest_wal() {
 }
 
 # read_parents FILE: set PARENTS to the entries of a history file, as TIMELINE:POSITION words.
+# Each position is spelled as the daemon spells it, because version 19 pads them with zeros.
 read_parents() {
 	PARENTS=
 	[ -r "$1" ] || return 0
 	while read -r came_from switched_at _; do
-		case $came_from:$switched_at in *[!0-9A-F:/]*) ;; [1-9]*:?*/?*) PARENTS="$PARENTS $came_from:$switched_at" ;; esac
+		case $came_from:$switched_at in *[!0-9A-F:/]* | */*/* | *:*:*) continue ;; [1-9]*:?*/?*) ;; *) continue ;; esac
+		high_half=${switched_at%/*} low_half=${switched_at#*/}
+		while case $high_half in 0?*) ;; *) false ;; esac do high_half=${high_half#0}; done
+		while case $low_half in 0?*) ;; *) false ;; esac do low_half=${low_half#0}; done
+		PARENTS="$PARENTS $came_from:$high_half/$low_half"
 	done <"$1"
 }
 

@@ -112,7 +112,7 @@ must_rejoin_without_archive() {
 	# Without the primary's history, the node could replay archived WAL from beyond the fork.
 	limit_fetches 3
 	if archived_forks=$(fetch_archived "$(printf '%08X' "$FD_timeline").history" print_forks); then
-		[ "$archived_forks" != "$FD_history " ]
+		[ "$archived_forks" != " $FD_history" ]
 	else
 		! needs_archived_wal # The command may work only with credentials from the server's unit.
 	fi
@@ -124,7 +124,7 @@ needs_archived_wal() {
 	[ -n "${FORK-}" ] && is_lsn "$FD_oldest_wal" && read_position "$FD_oldest_wal" && [ "$fork" -lt "$BYTES" ]
 }
 
-print_forks() { sed -n -E 's,^([0-9]+)[[:space:]]+([0-9A-F/]+).*,\1:\2,p' "$1" | tr '\n' ' '; }
+print_forks() { read_parents "$1" && printf '%s' "$PARENTS"; }
 
 # Set FAMILY to the startup process and the command that it runs. Fail if there is none, or if a
 # promotion has removed standby.signal, after which it must not be interrupted.
