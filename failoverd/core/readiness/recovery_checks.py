@@ -17,7 +17,7 @@ from failoverd.core.readiness.survey import (
     passes,
     warns,
 )
-from failoverd.text import shell_word
+from failoverd.text import listed, shell_word
 
 INSTALL_GATE = "failoverd setup --start-gate"
 _RISK = (
@@ -49,6 +49,12 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
             decisions.NO_SHUTDOWN_UNIT,
             "the unit that announces a shutdown is missing, so a reboot of this host counts as a"
             " failure",
+            here(INSTALL_GATE, "this restarts no server"),
+        )
+    if gate.is_attached and gate.unordered_tunnels:
+        return warns(
+            decisions.TUNNEL_STOPS_FIRST,
+            f"a shutdown would stop {listed(gate.unordered_tunnels)} before the switchover",
             here(INSTALL_GATE, "this restarts no server"),
         )
     if gate.is_attached:

@@ -93,6 +93,22 @@ remove_shutdown_unit() {
 	rmdir /etc/systemd/system/session-.scope.d 2>/dev/null || :
 }
 
+# Print the enabled or running units of known VPN tunnels. Unlike the services that configure the
+# network, they are not ordered before its targets, so a shutdown stops them at once.
+list_tunnel_units() {
+	(
+		set +f
+		for link in /etc/systemd/system/*.wants/* /run/systemd/generator/*.wants/* /run/systemd/units/invocation:*; do
+			link=${link##*/} && link=${link#invocation:}
+			case $link in
+			*[!A-Za-z0-9@_.:-]*) ;;
+			wg-quick@?*.service | openvpn*@?*.service | tinc@?*.service | nebula*.service) echo "$link" ;;
+			strongswan*.service | ipsec.service | tailscaled.service | netbird.service | zerotier-one.service) echo "$link" ;;
+			esac
+		done
+	)
+}
+
 # write_as PREFIX FUNCTION ARGUMENT...: run one of these functions as the user that PREFIX switches
 # to. Root must not write where another user could have put a symbolic link.
 # shellcheck disable=SC2030 # only for that function

@@ -120,13 +120,17 @@ is_watcher_supervised() {
 	watcher_runs && [ "$WATCHER_UNIT" = yes ] && (name_real_unit && name_watcher_unit && watcher_unit_restarts)
 }
 
-# Succeed if the unit that announces a shutdown of the host is installed. Call is_watcher_supervised first.
+# Succeed if the unit that announces a shutdown of the host is installed, and report each tunnel that
+# would be stopped before it. Call is_watcher_supervised first.
 announces_shutdown() {
 	(
 		name_real_unit
 		name_watcher_unit
 		name=failoverd-shutdown-${WATCHER_NAME#failoverd-watcher-}
-		[ -s "/etc/systemd/system/$name" ] && [ -s "/etc/systemd/system/session-.scope.d/$name.conf" ]
+		{ [ -s "/etc/systemd/system/$name" ] && [ -s "/etc/systemd/system/session-.scope.d/$name.conf" ]; } || exit 1
+		for tunnel in $(list_tunnel_units); do
+			grep -q -F -e " $tunnel" "/etc/systemd/system/$name" || say unordered_tunnel "$tunnel"
+		done
 	)
 }
 

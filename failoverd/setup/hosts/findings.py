@@ -77,6 +77,8 @@ class Found:
     """Where the installed health check responder listens, as [ADDRESS:]PORT, or "" without one."""
     python: str = ""
     """The interpreter for a resident responder, or "" if the host cannot run one."""
+    tunnels: tuple[str, ...] = ()
+    """The units of the host's VPN tunnels."""
     seen_as: Mapping[str, str] = field(default_factory=dict)
     """The client address that each other server sees when this host connects to it.
 
@@ -103,7 +105,7 @@ class Found:
 _HOST_FIELDS = (
     "host_name", "program", "watched", "host_key", "manager", "addresses", "has_systemd",
     "has_start_gate", "lacks_sudo", "refuses_ed25519", "health_address", "sets_odd_limits",
-    "python", "has_templated_rules",
+    "python", "has_templated_rules", "tunnel",
 )  # fmt: skip
 _PUBLIC_KEY = re.compile(r"\S+ (?=\S)(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}[A-Za-z0-9+/=]=)?")
 
@@ -142,6 +144,7 @@ def _host(shell: Shell, text: str) -> Found:
         health_address="".join(values["health_address"][:1]),
         sets_odd_limits=bool(values["sets_odd_limits"]), python="".join(values["python"][:1]),
         has_templated_rules=bool(values["has_templated_rules"]),
+        tunnels=tuple(sorted(set(values["tunnel"]))),
     )  # fmt: skip
 
 

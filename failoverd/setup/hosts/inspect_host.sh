@@ -154,6 +154,7 @@ for folder in /usr/local/libexec "${program%/*}"; do
 	[ ! -e "$folder/failoverd-templated" ] || say has_templated_rules yes
 done
 [ ! -d /run/systemd/system ] || say has_systemd yes
+for unit in $(list_tunnel_units); do say tunnel "$unit"; done
 say health_address "$(sed -n '/^ListenStream=\(.*:\)\{0,1\}[0-9]\{1,5\}$/{s/^[^=]*=//p;q;}' /etc/systemd/system/failoverd-health.socket 2>/dev/null)"
 # The resident health check responder needs Python 3.6 and systemd 235.
 for python in /usr/bin/python3 /usr/libexec/platform-python; do

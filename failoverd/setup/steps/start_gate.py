@@ -64,7 +64,7 @@ RequiresMountsFor={mounts}
 # Units stop in reverse order, so these keep running until ExecStop has ended.
 After={unit}.service ssh.service sshd.service ssh.socket sshd.socket systemd-user-sessions.service
 After=network-online.target failoverd.service failoverd-keeper.service
-After=pgbouncer.service haproxy.service
+After=pgbouncer.service haproxy.service{tunnels}
 
 [Service]
 Type=oneshot
@@ -193,6 +193,7 @@ class StartGate:
         return SHUTDOWN_UNIT.format(
             unit=self.unit,
             mounts=f"{_unit_word(self.state_dir)} {_unit_word(server.data_dir)}",
+            tunnels="".join(f" {unit}" for unit in self.member.host.tunnels),
             environment=_unit_word(f"FAILOVERD_SUPERUSER={server.superuser or 'postgres'}"),
             command=" ".join(map(_command_word, words)),
         )
