@@ -16,6 +16,7 @@ import hmac
 import re
 import secrets
 
+from failoverd.core.facts.versions import NEWEST_MAJOR, OLDEST_MAJOR
 from failoverd.core.readiness.server_checks import PRIVILEGES, grant_statements, wanted_privileges
 from failoverd.text import sql_identifier, sql_literal
 
@@ -52,7 +53,6 @@ def verifier(password: str, salt: bytes | None = None, iterations: int = ITERATI
     return f"SCRAM-SHA-256${iterations}:{encoded_salt}${stored_key}:{server_key}"
 
 
-OLDEST_MAJOR, NEWEST_MAJOR = 13, 19
 RESERVED_CONNECTIONS_SINCE = 16
 
 OF_PG_REWIND = (

@@ -21,7 +21,7 @@ If the receiver advances between them, the old primary is still sending WAL.
 RECEIVED = """
 select pg_last_wal_receive_lsn()::text as received, max(last_msg_receipt_time)::text as heard,
        max(sender_host) as host, max(sender_port) as port
-  from pg_stat_wal_receiver
+  from pg_stat_wal_receiver where status is distinct from 'connecting'
 """
 
 

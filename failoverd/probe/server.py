@@ -56,7 +56,8 @@ PostgreSQL documentation, "ALTER COLLATION", Notes.
 
 SETTINGS = r"""
 select string_agg(name, ' ' order by name) filter (where pending_restart) as names,
-       bool_or(name = 'wal_level' and setting = 'logical') as is_logical,
+       bool_or(name in ('wal_level', 'effective_wal_level') and setting = 'logical')
+         as is_logical,
        count(*) filter (where name in ('sync_replication_slots', 'hot_standby_feedback')
                           and setting = 'on') = 2 as synchronizes,
        not bool_or(name = 'primary_conninfo'
@@ -176,7 +177,8 @@ def _lsn(text: str | None) -> Lsn | None:
 
 
 def _receiver(row: Mapping[str, Any] | None) -> Receiver | None:
-    if row is None:
+    # From version 19, an attempt to connect has a row whose last message is its own start.
+    if row is None or row["status"] == "connecting":
         return None
     return Receiver(row["status"], row["sender_host"] or "", row["sender_port"] or 0, row["age"])
 

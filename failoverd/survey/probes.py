@@ -115,7 +115,10 @@ def gate_status(answer: HostAnswer) -> GateStatus | None:
     is_current, lacks_watcher = (answer.field(key) == "yes" for key in ("current", "lacks_watcher"))
     state, problem = answer.field("start_gate"), answer.field("reason")
     lacks_shutdown_unit = answer.field("lacks_shutdown_unit") == "yes"
-    return GateStatus(state, is_attached, problem, is_current, lacks_watcher, lacks_shutdown_unit)
+    tunnels = tuple(sorted(set(answer.fields.get("unordered_tunnel", ()))))
+    return GateStatus(
+        state, is_attached, problem, is_current, lacks_watcher, lacks_shutdown_unit, tunnels
+    )
 
 
 def host_readiness(
@@ -274,6 +277,8 @@ select current_setting('server_version_num')::int as version,
            and clock_timestamp() - state_change < interval '30 seconds') as other_daemons,
        coalesce(host(inet_server_addr()), '') as server_address,
        coalesce(inet_server_port(), 0) as server_port,
+       exists (select from pg_event_trigger where evtevent = 'login' and evtenabled <> 'D')
+         as has_login_trigger,
        (select coalesce(substring(setting from '.*application_name\s*=\s*''?([^''\s&]+)'),
                         nullif(current_setting('cluster_name'), ''))
           from pg_settings where name = 'primary_conninfo') as own_name,
@@ -372,5 +377,6 @@ def server_readiness(row: Mapping[str, Any]) -> ServerReadiness:
         restore_command=row["restore_command"] or "",
         held_transactions=json.loads(row.get("held_transactions") or "{}"),
         password_ends=json.loads(row.get("password_ends") or "{}"),
+        has_login_trigger=bool(row.get("has_login_trigger")),
         archiving_fails=row["archiving_fails"] or "",
     )

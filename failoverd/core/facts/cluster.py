@@ -87,7 +87,7 @@ class SlotSettings:
     """The settings of a server that decide whether logical slots survive its promotion."""
 
     is_logical: bool = True
-    """Whether `wal_level` is logical."""
+    """Whether `wal_level` is logical or, from version 19, `effective_wal_level`."""
     synchronizes: bool = False
     """Whether `sync_replication_slots` and `hot_standby_feedback` are both on."""
     has_dbname: bool = True

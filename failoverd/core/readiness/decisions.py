@@ -51,6 +51,12 @@ NO_REWIND = caution(
 FEW_WAL_SENDERS = hazard(
     "max_wal_senders", "{node} has too few WAL senders or slots.", as_primary=True
 )
+LOGIN_TRIGGER = caution(
+    "settings", "A login event trigger delays failoverd only if it writes while commits hang."
+)
+UNTESTED_VERSION = caution(
+    "settings", "The major version is newer than any on which failoverd was tested."
+)
 NO_HOT_STANDBY = hazard("hot_standby", "{node} would be unusable as a standby.")
 NO_FSYNC = hazard("durability", "A crash of its host can corrupt {node}.")
 UNFLUSHED_COMMITS = caution(
@@ -221,6 +227,9 @@ NO_GATE = caution(
     "The gate is optional, and one from an older release still holds back a replaced primary.",
 )
 GATE_INCOMPLETE = polled("start_gate", "A part of an installed gate has gone missing.")
+TUNNEL_STOPS_FIRST = caution(
+    "start_gate", "A shutdown stops a VPN tunnel first, which matters only if the cluster uses it."
+)
 NO_SHUTDOWN_UNIT = caution(
     "start_gate",
     "Without the unit that announces a shutdown, a reboot is handled like a lost host.",

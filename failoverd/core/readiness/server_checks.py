@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 
 from failoverd.core.facts.values import NodeName
+from failoverd.core.facts.versions import NEWEST_MAJOR
 from failoverd.core.policy import Policy
 from failoverd.core.readiness import decisions
 from failoverd.core.readiness.backup_checks import partial_segment_fault
@@ -397,7 +398,7 @@ SETTINGS: tuple[tuple[str, str, str, str], ...] = (
 Each row has the setting's name, the harm it does, the harmful value, and a better value as SQL.
 
 Settings that failoverd's own sessions need are set in each session (transport/postgres.py), and
-those that a decision depends on are read by every probe. No other setting of PostgreSQL 13 to 19
+those that a decision depends on are read by every probe. No other setting of the tested versions
 matters.
 """
 
@@ -412,10 +413,19 @@ def concern_of_setting(name: str) -> Concern:
 def settings(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """The server has no [setting that harms a failover](#settings-that-harm-a-failover).
 
-    Its `wal_level` is at least the primary's, and it preloads the same libraries.
+    Its `wal_level` is at least the primary's, and it preloads the same libraries. failoverd is
+    tested on its major version.
     """
     unlike = report(node, harmful_differences(survey, node, "settings"))
     problems = [] if unlike is None else [unlike]
+    if server.has_login_trigger and node == survey.primary:
+        sentence = "if the login event trigger writes, failoverd cannot log in while commits hang"
+        fix = here("let that trigger return at once for failoverd's roles and for postgres")
+        problems.append(warns(decisions.LOGIN_TRIGGER, sentence, fix))
+    if (major := server.version // 10000) > NEWEST_MAJOR:
+        sentence = f"failoverd is tested only up to PostgreSQL {NEWEST_MAJOR}, and this is {major}"
+        fix = here("upgrade failoverd", "or test a failover with: failoverd drill")
+        problems.append(warns(decisions.UNTESTED_VERSION, sentence, fix))
     for name, harm, harmful, better in SETTINGS:
         value = server.settings.get(name)
         if value and harmful in (SET, f"`{value}`"):

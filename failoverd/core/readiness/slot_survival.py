@@ -21,7 +21,7 @@ from failoverd.core.policy import Policy
 from failoverd.core.readiness import decisions
 from failoverd.core.readiness.comparison.description import Resource
 from failoverd.core.readiness.comparison.difference import ABSENT
-from failoverd.core.readiness.comparison.setting_rules import library_name
+from failoverd.core.readiness.comparison.setting_rules import library_name, list_items
 from failoverd.core.readiness.fixes import Fix, alter_system, as_postgres, here, psql
 from failoverd.core.readiness.survey import Check, Findings, OfNode, Row, Survey, passes, warns
 from failoverd.text import listed, shell_word, size, sql_identifier, sql_literal
@@ -71,12 +71,20 @@ def with_slot_obstacles(view: ClusterView, found: Findings, memory: Memory) -> C
     for slot in slots:
         library = f"{Resource.LIBRARY}:{library_name(slot.plugin)}"
         for node, comparison in found.comparisons.items():
-            if any(d.key == library and d.standby == ABSENT for d in comparison.differences):
+            differences = comparison.differences
+            is_absent = any(d.key == library and d.standby == ABSENT for d in differences)
+            if is_absent or _is_forbidden(slot.plugin, {d.key: d.standby for d in differences}):
                 obstacles.setdefault(node, {})[slot.name] = Obstacle.NO_PLUGIN.name
         for node in found.hosts if memory.version < SYNCHRONIZES_SINCE else ():
             if obstacle := _obstacle_to_restart(node, found, memory, len(slots)):
                 obstacles.setdefault(node, {})[slot.name] = obstacle.name
     return replace(view, slot_obstacles=obstacles) if obstacles else view
+
+
+def _is_forbidden(plugin: str, differing: Mapping[str, str]) -> bool:
+    """Return whether a standby's own list of output plugins lacks this one."""
+    allowed = differing.get("output_plugin_libraries", ABSENT)
+    return allowed != ABSENT and library_name(plugin) not in map(library_name, list_items(allowed))
 
 
 def _obstacle_to_restart(
@@ -220,7 +228,10 @@ def _fix(obstacle: Obstacle, slot: Slot, node: NodeName, primary: NodeName) -> F
             "start it if it is stopped; if it is current, commit any DDL statement",
         ),
         Obstacle.INVALID_COPY: read_log,
-        Obstacle.NO_PLUGIN: here(f"install that plugin on {node}", "then run: failoverd check"),
+        Obstacle.NO_PLUGIN: here(
+            f"install that plugin on {node}, and list it in its output_plugin_libraries",
+            "then run: failoverd check",
+        ),
         Obstacle.NO_RESTART: here("failoverd check", f"see the check server_start of {node}"),
         Obstacle.NO_ROOM: here(f"failoverd diff {shell_word(node)}", "then raise that setting"),
         Obstacle.OLD_PROGRAM: here("failoverd setup", "this updates the host program"),

@@ -162,6 +162,8 @@ class ServerReadiness:
     restore_command: str = field(default="", repr=False)
     archiving_fails: str = ""
     """The WAL file that last failed to archive, if nothing has been archived since."""
+    has_login_trigger: bool = False
+    """Whether an event trigger runs at each login to the database that failoverd uses."""
     held_transactions: Mapping[str, int] = field(default_factory=dict[str, int])
     """The age of the `xmin` of each inactive replication slot that has one."""
     certificate_ends_at: WallTime | None = None
@@ -189,6 +191,8 @@ class GateStatus:
     """Whether systemd starts the server, but does not run the watcher's unit."""
     lacks_shutdown_unit: bool = False
     """Whether systemd starts the server, but would not announce a shutdown of the host."""
+    unordered_tunnels: tuple[str, ...] = ()
+    """The units of VPN tunnels that a shutdown would stop before its switchover."""
 
 
 @dataclass(frozen=True, slots=True)

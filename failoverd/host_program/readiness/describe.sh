@@ -100,7 +100,8 @@ with counters(directory, oldest, next, per_segment) as (
          split_part(next_xid, ':', 2), 128 * current_setting('block_size')::int from pg_control_checkpoint()
   union all
   select 'pg_multixact/offsets', (select datminmxid from pg_database order by mxid_age(datminmxid) desc limit 1),
-         next_multixact_id::text, 8 * current_setting('block_size')::int from pg_control_checkpoint()
+         next_multixact_id::text,
+         case when current_setting('server_version_num')::int < 190000 then 8 else 4 end * current_setting('block_size')::int from pg_control_checkpoint()
 ), files(directory, path) as (
   select directory, directory || '/' || lpad(upper(to_hex(segment % (4294967296 / per_segment))), 4, '0')
     from counters, int8(oldest::text) first, mod(next::int8 - 1 - first + 4294967296, 4294967296) span,

@@ -14,8 +14,6 @@ from pydantic import ValidationError
 
 from failoverd.config.conninfo import NotUnderstood, parse_conninfo
 from failoverd.config.grants import (
-    NEWEST_MAJOR,
-    OLDEST_MAJOR,
     REPLICATION_ROLE,
     has_password,
     verifier,
@@ -27,6 +25,7 @@ from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import Installation
 from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE
 from failoverd.core.facts.values import NodeName
+from failoverd.core.facts.versions import NEWEST_MAJOR, OLDEST_MAJOR
 from failoverd.daemon.connections import installed_program
 from failoverd.effects.conninfo import has_stored_password
 from failoverd.setup.hosts.findings import Member, replicates_from

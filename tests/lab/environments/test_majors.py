@@ -138,3 +138,43 @@ def test_failover_slot_survives_and_lost_logical_slot_is_reported(lab, major):
     assert f"Slot kept continues on {primary.name}" in report
     assert "Slot gone is lost" in report
     until_synchronized(primary, [server for server in servers if server is not primary])
+
+
+def test_slot_is_kept_although_only_the_effective_wal_level_is_logical(lab):
+    servers = trio_of(lab, 19)
+    assert servers[0].sql("show wal_level") == "replica"
+    servers[0].sql(MAKE_SLOTS.partition(";")[0])
+    cluster = planned(lab, servers=servers, logical_slots="keep")
+    until_synchronized(servers[0], servers[1:])
+
+    cluster.pg1.kill9_all()
+    cluster.wait_until(lambda: cluster.status()["primary"] != "pg1", 60, "a promotion")
+    wait_until_all_stream(cluster, 180)
+
+    primary = next(s for s in servers if s.name == cluster.status()["primary"])
+    assert primary.sql("select count(*) from pg_replication_slots where slot_name = 'kept'") == "1"
+
+
+def test_attempt_to_reconnect_is_no_sign_of_life(lab):
+    primary, *standbys = servers = trio_of(lab, 19)
+    cluster = planned(lab, servers=servers, failover={"mode": "manual"})
+    primary.kill9_all()
+    for host in (lab.monitor, *standbys):
+        lab.drop(host, primary)
+    attempts = "select count(*) from pg_stat_wal_receiver where status = 'connecting'"
+    wait_until(lambda: all(s.sql(attempts) == "1" for s in standbys), 30, "both try to connect")
+    cluster.wait_until(lambda: cluster.status()["diagnosis"] == "unreachable", 30, "it is lost")
+
+    nodes = cluster.status()["nodes"]
+
+    assert [nodes[standby.name]["receiver"] for standby in standbys] == [None, None]
+
+
+def test_check_warns_about_a_login_trigger(lab):
+    cluster = planned(lab, servers=trio_of(lab, 19))
+    assert "login event trigger" not in lab.monitor.failoverd("check", check=False).stdout
+    cluster.pg1.sql(
+        "create function audit() returns event_trigger language plpgsql as 'begin end';"
+        " create event trigger audit on login execute function audit()"
+    )
+    assert "login event trigger" in lab.monitor.failoverd("check", check=False).stdout

@@ -24,7 +24,7 @@ _OF_SETTINGS_CHECK = frozenset({"wal_level", "shared_preload_libraries"})
 """The settings whose differences are reported by the readiness check named `settings`."""
 
 _PRELOADING = ("shared_preload_libraries", "session_preload_libraries", "local_preload_libraries")
-_QUOTED_LISTS = frozenset({*_PRELOADING, "search_path"})
+_QUOTED_LISTS = frozenset({*_PRELOADING, "search_path", "output_plugin_libraries"})
 """The list settings whose items must be quoted one by one in ALTER SYSTEM.
 
 PostgreSQL would treat a single quoted string as one item.

@@ -12,13 +12,14 @@ import functools
 import shutil
 from pathlib import Path
 
+from failoverd.core.facts.versions import NEWEST_MAJOR, OLDEST_MAJOR
 from failoverd.demo.binaries import alone_in, cache_directory, fetch
 from tests.lab.harness.hosts.server import APPLICATION_ROLE, DatabaseHost
 from tests.lab.harness.machine import run
 
 RELEASES = {13: "bullseye", 17: "trixie", 18: "forky", 19: "sid"}
 OF_THE_LAB = 15
-MAJORS = (13, 14, OF_THE_LAB, 16, 17, 18, 19)
+MAJORS = tuple(range(OLDEST_MAJOR, NEWEST_MAJOR + 1))
 BEFORE_ITS_RELEASE = {19: "experimental"}
 """For each PostgreSQL version that no Debian release has yet, the suite that provides it."""
 KEPT = Path(__file__).parents[4] / ".cache" / "lab"

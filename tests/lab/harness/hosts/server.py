@@ -12,7 +12,8 @@ import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from failoverd.config.grants import OLDEST_MAJOR, grants
+from failoverd.config.grants import grants
+from failoverd.core.facts.versions import OLDEST_MAJOR
 from tests.lab.harness.hosts.host import (
     MACHINE,
     Host,

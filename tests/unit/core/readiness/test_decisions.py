@@ -13,6 +13,7 @@ from failoverd.cli.status import status_screen
 from failoverd.core import readiness
 from failoverd.core.facts.cluster import GateState
 from failoverd.core.facts.maintenance import Maintenance
+from failoverd.core.facts.versions import NEWEST_MAJOR
 from failoverd.core.policy import DeadManPolicy
 from failoverd.core.readiness import decisions
 from failoverd.core.readiness.checks import NAMES, run_checks
@@ -33,6 +34,7 @@ from tests.support.readiness import (
     healthy,
     login_fails,
     of_host,
+    of_server,
     policy,
     remembers,
     setting,
@@ -203,3 +205,9 @@ def test_rolling_restart_excuses_only_the_differences_that_it_causes():
         health = checked(cluster, [check])
         status = status_document("main", machine, cluster.now, PAIR, health=health)
         assert status["verdict"]["level"] == level
+
+
+@pytest.mark.parametrize("major", [NEWEST_MAJOR, NEWEST_MAJOR + 1])
+def test_only_an_untested_major_version_is_a_warning(major):
+    checks = run_checks(of_server(PG1, version=major * 10000)(healthy()))
+    assert any("tested only up to" in c.sentence for c in checks) == (major > NEWEST_MAJOR)

@@ -153,6 +153,8 @@ def lacking(library):
         (Findings(hosts={PG1: OLD_HOST, PG2: HOST}), "failoverd setup"),
         (Findings(hosts={PG1: HOST, PG2: HOST}), None),
         (lacking("other"), None),
+        (differing("output_plugin_libraries", "pgoutput"), "output_plugin_libraries"),
+        (differing("output_plugin_libraries", "pgoutput, wal2json"), None),
         (differing("wal_level", "replica"), "wal_level = logical"),
         (differing("max_replication_slots", "0"), "raise that setting"),
         (differing("max_replication_slots", "1"), None),
