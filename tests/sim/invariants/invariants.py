@@ -336,7 +336,7 @@ class Invariants:
             state = d.machine.state
             if armed and (not reached or state.attempt or state.incident.is_forced):
                 return  # freezing the standbys is part of a dead-man fence
-            if state.incident.is_forced and primary.marker == (act.epoch, d.owner):
+            if state.incident.is_forced and (primary.marker or ())[:2] == (act.epoch, d.owner):
                 return  # The same call that has written this guard is stopping the server.
             told = [a for a in self.world.acknowledged[-4:] if a.node == primary.name]
             serves = primary.may_commit() and not primary.stopped and self._runs(primary)
