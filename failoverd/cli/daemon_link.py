@@ -17,6 +17,7 @@ from failoverd.cli.copy_progress import follow_copy
 from failoverd.cli.rebuild import follow_rebuild, start_rebuild
 from failoverd.cli.waiting import QUIET_S, polls, wait_until
 from failoverd.observability.documents import Readiness, Status
+from failoverd.text import span, visible
 
 WAIT_S = 60.0
 """How long `add` and `remove` wait for the daemon to apply a change, other than a base backup."""
@@ -117,20 +118,30 @@ class Link:
     def follow_copy(self, node: str) -> None:
         click.echo(follow_rebuild(self.obj, node, verbose=self.verbose))
 
-    def bring_back(self, node: str, verb: str) -> None:
-        if verb == "rebuild":
-            start_rebuild(self.obj, node)
-            self.follow_copy(node)
-            return
-        code, answer = self.obj.ask(
-            "POST", f"/api/v1/clusters/{self.obj.cluster}/rejoin", {"node": node}
-        )
-        if code in HTTP_REFUSED and self.obj.status()["nodes"][node]["job"] not in _UNDER_WAY:
-            fail(f"refused: {answer['message']}")
-        after = follow_copy(self.obj, node, verbose=self.verbose)
-        if after["nodes"][node]["job"] != "ok":
-            fail(after["nodes"][node]["job_detail"])
+    def bring_back(self, node: str, verb: str | None) -> bool:
+        if verb is None:
+            self._await_rejoin(node)
+        else:
+            path = f"/api/v1/clusters/{self.obj.cluster}/{verb}"
+            code, answer = self.obj.ask("POST", path, {"node": node})
+            if code in HTTP_REFUSED and self.obj.status()["nodes"][node]["job"] not in _UNDER_WAY:
+                click.echo(visible(f"{node} was not brought back: {answer['message']}"), err=True)
+                return False
+        after = follow_copy(self.obj, node, is_rebuild=verb == "rebuild", verbose=self.verbose)
+        result = after["nodes"][node]
+        if result["job"] != "ok":
+            click.echo(visible(result["job_detail"] or f"{node} has not rejoined."), err=True)
+            return False
         click.echo(f"{node} is a standby of {after['primary']} again.")
+        return True
+
+    def _await_rejoin(self, node: str) -> None:
+        def remaining_s() -> float | None:
+            return self.obj.status()["nodes"][node]["rejoin_in_s"]
+
+        limit_s = remaining_s() or 0.0
+        click.echo(f"\nWaiting for {node}, which rejoins by itself within {span(limit_s + 1)}.")
+        wait_until(remaining_s, lambda left: [] if left is None else [node], limit_s + SETTLE_S)
 
     def offer_host_key(self, node: str, target: str) -> None:
         offer_host_key(self.obj, node, target)

@@ -17,6 +17,7 @@ from failoverd.config.accepted_secrets import ACCEPTED
 from failoverd.config.files import SecretMissing
 from failoverd.config.policy import password
 from failoverd.core.facts.cluster import Outcome
+from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.readiness.rehearsal_results import LoginOutcome
 from failoverd.daemon.poll_schedule import sleep_until_beat
 from failoverd.daemon.polling import WatchedCluster
@@ -88,11 +89,13 @@ class ReplicationPassword:
             if outcome is not LoginOutcome.REFUSED:
                 return outcome is LoginOutcome.NO_RULE  # No host will ever be able to tell.
             ACCEPTED.note_refused(login, secret)
-        self.is_refused = True
+        # Any failed login counts as refused, although the cause may be on the hosts' side.
+        keeper = self._watched.machine.keeper_seen
+        self.is_refused = keeper is None or keeper.state is not KeeperState.STREAMING
         return False
 
     async def _try_on_primary(self, secret: str) -> LoginOutcome | None:
-        """Return the first conclusive result of any host, or NO_RULE if none is able to try."""
+        """Return OK if any host logs in, or else what those that could try have found."""
         machine, nodes = self._watched.machine, self._watched.nodes
         primary = machine.memory.primary
         if primary is None or primary not in nodes:
@@ -103,9 +106,11 @@ class ReplicationPassword:
         for name in sorted(nodes, key=lambda name: name == primary):
             if machine.view.report(name).host.look.ok:
                 outcome = await _try_login(nodes[name], nodes[primary], secret)
-                if outcome in (LoginOutcome.OK, LoginOutcome.REFUSED):
+                if outcome is LoginOutcome.OK:
                     return outcome
                 outcomes.add(outcome)
+        if LoginOutcome.REFUSED in outcomes:
+            return LoginOutcome.REFUSED
         return LoginOutcome.NO_RULE if outcomes == {LoginOutcome.NO_RULE} else None
 
 

@@ -185,6 +185,14 @@ class _Line:
         return not self.dropped and not self.connection.is_closed()
 
 
+def _drop(lines: list[_Line]) -> None:
+    """Keep new calls off these connections, and close those that are idle."""
+    for line in lines:
+        line.dropped = True
+        if not line.calls:
+            line.connection.abort()
+
+
 WAITS_S = 0.8
 """How long a shell that was opened in advance waits to be used before it exits.
 
@@ -378,17 +386,22 @@ class SshHost(Host):
             self._used_at = self._monotonic()
 
     def log_in_again(self) -> None:
-        self._drop_old_connections(Instant(math.inf))
+        _drop(self._open)
 
     async def _renew_connections(self) -> None:
-        """Log in anew before the old connections are dropped, and keep them if that fails.
+        """Replace the connections that are old, or were opened with a key that has been replaced.
 
         The last five minutes before a scheduled shutdown forbid logins, but its switchover needs a
-        connection. A refusal that outlasts them is a fault, which the next call must meet.
+        connection. So the old ones are kept if the new login fails, unless it fails for longer.
         """
-        now = self._monotonic()
+        now, key = self._monotonic(), read_text(self._address.ssh.key)
         usable = [line for line in self._open if line.usable]
-        if usable and all(now - line.opened_at > RENEWED_AFTER_S for line in usable):
+        outdated = [
+            line
+            for line in usable
+            if now - line.opened_at > RENEWED_AFTER_S or key not in ("", line.key)
+        ]
+        if usable and len(outdated) == len(usable):
             try:
                 await self._new_connection()
             except asyncssh.HostKeyNotVerifiable:
@@ -396,19 +409,9 @@ class SshHost(Host):
             except (asyncssh.Error, OSError, ValueError):
                 self._refused_since = self._refused_since or now
                 if now - self._refused_since < NO_LOGIN_S:
-                    now = Instant(-math.inf)  # Only a replaced key drops a connection.
-        if now > -math.inf:
-            self._refused_since = None
-        self._drop_old_connections(now)
-
-    def _drop_old_connections(self, now: Instant) -> None:
-        """Drop the connections that are old, or were opened with a key that has been replaced."""
-        key = read_text(self._address.ssh.key)
-        for line in self._open:
-            if now - line.opened_at > RENEWED_AFTER_S or key not in ("", line.key):
-                line.dropped = True
-                if not line.calls:
-                    line.connection.abort()
+                    return
+        self._refused_since = None
+        _drop(outdated)
 
     def _free_connection(self) -> _Line | None:
         self._open = [line for line in self._open if line.usable or line.calls]

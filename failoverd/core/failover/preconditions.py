@@ -78,7 +78,7 @@ def start_failover(
         advice = f"restart {primary}; check its log to see why it stopped" if down else ""
         return block(BlockReason.NO_CANDIDATE, election.sentence, now, advice)
     if _should_await_boot(incident, machine, election.candidate, policy):
-        why = f"commits on {election.candidate} would wait, because nothing could acknowledge them"
+        why = f"nothing could acknowledge the commits of {election.candidate}"
         return block(BlockReason.NO_CANDIDATE, why, now)
     mode = stop_mode(incident)
     stopped = how_it_stopped(machine.primary_report, incident.diagnosis, machine.memory)

@@ -39,6 +39,7 @@ from failoverd.core.state.states import Paused, Watching
 from failoverd.text import shell_word
 
 SETUP = "failoverd setup"
+_SETS_ASIDE = "This sets aside any data that only {} has."
 _COPYING = (events.OperatorRejoins, events.OperatorRebuilds)
 
 FINISH_ROTATION = NextStep(
@@ -218,6 +219,8 @@ def _offered(
     plan: StepPlan, summary: str, command: events.Command, risk: str = "", detail: str = ""
 ) -> StepPlan | None:
     """Add a command if the daemon would accept it, if need be after a change of configuration."""
+    if isinstance(command, _COPYING) and plan.machine.memory.may_have_lost_commits(command.node):
+        risk = risk or _SETS_ASIDE.format(command.node)
     if isinstance(command, _COPYING) and not plan.policy.can_rejoin:
         edit = f"So that {command.node} can rejoin, add `replication` to the file, and reload."
         plan = plan.then("", NextStep(Action.CONFIGURE, edit, command.node, "failoverd reload"))
@@ -262,10 +265,7 @@ def _for_left_out(plan: StepPlan, node: NodeName, job: NodeJob) -> StepPlan | st
     is_automatic = rejoins_by_itself(machine, node, policy)
     if is_automatic and not job.failures:
         return f"failoverd will rejoin {node} as a standby."
-    count = machine.divergences.get(node)
-    divergence = count and count.divergence
-    is_harmless = job.is_stranded or (divergence and divergence.complete and not divergence.commits)
-    risk = "" if is_harmless else f"This sets aside any commits that only {node} has."
+    risk = "" if job.is_stranded else _SETS_ASIDE.format(node)
     once = "Once the cause is fixed, make" if job.failures else "Make"
     command = (events.OperatorRebuilds if job.is_stranded else events.OperatorRejoins)("", node)
     detail = "failoverd also tries again by itself." if is_automatic else ""
@@ -286,7 +286,9 @@ def _for_stopped(plan: StepPlan, node: NodeName) -> StepPlan | str | None:
     if not (why_not_restart(machine, node, plan.policy) or (restart and restart.is_refused)):
         return f"{node} is being restarted."
     is_standby = facts.guard is Guard.FOREIGN
-    risk = "" if is_standby else f"This sets aside any commits that only {node} has."
+    if is_standby and machine.memory.may_have_lost_commits(node):
+        return plan.start_by_hand("", node)  # It can then be compared with the restored primary.
+    risk = "" if is_standby else _SETS_ASIDE.format(node)
     can_rejoin = plan.policy.can_rejoin or not is_standby
     rejoined = _rejoined(plan, node, f"Start {node} as a standby.", risk) if can_rejoin else None
     return rejoined or (plan.start_by_hand("", node) if is_standby else None)

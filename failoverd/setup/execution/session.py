@@ -63,8 +63,8 @@ class DaemonLink(Protocol):
 
     def follow_copy(self, node: str) -> None: ...
 
-    def bring_back(self, node: str, verb: str) -> None:
-        """Run `rejoin` or `rebuild` for a node, and wait until it streams."""
+    def bring_back(self, node: str, verb: str | None) -> bool:
+        """Run `rejoin` or `rebuild`, or else await the automatic rejoin. Return the success."""
 
     def offer_host_key(self, node: str, target: str) -> None:
         """Ask whether to trust a node's new host key, for the daemon and for SSH to `target`."""

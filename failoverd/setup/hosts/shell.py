@@ -235,6 +235,7 @@ def known_hosts_entry(target: str) -> KnownHostsEntry | None:
     file = Path(options.get("userknownhostsfile", "").partition(" ")[0]).expanduser()
     if not (file.is_absolute() and file.is_file()):
         return None
+    file = file.resolve()  # Replacing a symbolic link would cut it.
     if alias := options.get("hostkeyalias"):
         return KnownHostsEntry(file, alias, 22)  # An alias is stored without a port.
     return KnownHostsEntry(file, options["hostname"], int(options["port"]))

@@ -16,6 +16,9 @@ from failoverd.text import shell_word
 _VERBS = ("rejoin", "rebuild")
 """The commands that make a node a standby."""
 
+AWAITS_REJOIN_S = 90.0
+"""The longest `rejoin_delay` that setup sits out."""
+
 
 def _status(run: Run) -> Status | None:
     return run.daemon.status() if run.existing and not run.imported else None
@@ -51,40 +54,51 @@ def is_replaced_by_empty_host(host: Found, node: NodeStatus) -> bool:
     return bool(host.servers) or host.machine.run(f"[ ! -e {version_file} ]").status == 0
 
 
-def bring_nodes_back(run: Run) -> bool:
-    """Have the daemon make a standby of each node that is left out. Return whether it did any.
+def bring_nodes_back(run: Run) -> dict[str, bool]:
+    """Have the daemon make a standby of each node that is left out. Return each one's success.
 
-    A step that sets data aside needs an answer on a terminal.
+    A step that sets data aside needs an answer on a terminal. An automatic rejoin is only awaited,
+    because its delay and its comparison of the data protect what only that node has.
     """
-    has_changed = False
+    results: dict[str, bool] = {}
     if run.options.to_print or (status := _status(run)) is None:
-        return False
+        return results
     if any(node["host"] != "ok" for node in status["nodes"].values()):
         run.daemon.check()  # The daemon may not have tried a login that was just repaired.
     for name in status["nodes"]:
-        verb, sets_data_aside = _way_back(run.daemon.status(), name)
-        if not verb or (sets_data_aside and not run.dialogue.asks):
+        now = run.daemon.status()
+        if now is None or now["paused_by"] is not None or name not in now["nodes"]:
             continue
-        effect = " Data that only it has is set aside." if sets_data_aside else ""
-        question = f"\n{name} is out of service.{effect} Make it a standby of {status['primary']}?"
-        if not run.dialogue.asks or run.dialogue.ask(question, default=not sets_data_aside):
-            run.daemon.bring_back(name, verb)
-            has_changed = True
-    return has_changed
+        verb, sets_data_aside = _command_for(now, name)
+        if verb and _is_agreed(run, name, sets_data_aside=sets_data_aside):
+            results[name] = run.daemon.bring_back(name, verb)
+        elif not verb and _rejoins_soon(now["nodes"][name]):
+            results[name] = run.daemon.bring_back(name, None)
+    return results
 
 
-def _way_back(status: Status | None, name: str) -> tuple[str, bool]:
+def _command_for(status: Status, name: str) -> tuple[str, bool]:
     """Return the command that brings a node back now, or "", and whether it sets data aside."""
-    if status is None or status["paused_by"] is not None or name not in status["nodes"]:
-        return "", False
-    node = status["nodes"][name]
     for step in _steps_for(status, name)[:1]:
         verb = shlex.split(step["command"])[1] if step["action"] == Action.COMMAND else ""
-        return (verb, bool(step["risk"]) or verb == "rebuild") if verb in _VERBS else ("", False)
-    divergence = node["divergence"]
-    is_harmless = divergence is not None and divergence["complete"] and not divergence["commits"]
-    is_due = node["rejoin_in_s"] is not None and node["job"] == "quarantined"
-    return ("rejoin", not is_harmless) if is_due else ("", False)
+        if verb in _VERBS:
+            return verb, bool(step["risk"]) or verb == "rebuild"
+    return "", False
+
+
+def _rejoins_soon(node: NodeStatus) -> bool:
+    in_s = node["rejoin_in_s"]
+    return in_s is not None and in_s <= AWAITS_REJOIN_S
+
+
+def _is_agreed(run: Run, name: str, *, sets_data_aside: bool) -> bool:
+    effect = " Data that only it has is set aside." if sets_data_aside else ""
+    if run.dialogue.asks:
+        question = f"\n{name} is out of service.{effect} Make it a standby?"
+        return run.dialogue.ask(question, default=not sets_data_aside)
+    if not sets_data_aside:
+        run.dialogue.confirm(f"\n{name} is out of service, and will be started as a standby.")
+    return not sets_data_aside
 
 
 def _steps_for(status: Status | None, name: str) -> list[NextStepStatus]:

@@ -39,6 +39,7 @@ def _run_check(local: Shell, options: Options, managers: Sequence[str]) -> int:
         [sys.argv[0]] if os.access(sys.argv[0], os.X_OK) else [sys.executable, "-m", "failoverd"]
     )
     flags = [] if options.verbose else ["--results-only"]
+    flags += ["--cluster", options.cluster] if options.cluster else []
     command = shlex.join([*program, "-c", str(options.file), "check", *flags])
     result = local.run(command)
     if result.status != 0 and has_service(local):

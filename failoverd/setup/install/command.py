@@ -66,7 +66,8 @@ def set_up(
     offer_new_host_keys(run)
     discovery, outcome = _set_up_hosts(run, add)
     has_added = bool(discovery.newcomers)
-    if bring_nodes_back(run) and discovery.skipped_nodes:
+    brought_back = bring_nodes_back(run)
+    if any(brought_back.values()) and discovery.skipped_nodes:
         run = begin_run(options, run.dialogue, daemon)
         discovery, outcome = _set_up_hosts(run, add)
     report_skipped(run, discovery.skipped_nodes)
@@ -76,7 +77,7 @@ def set_up(
         run, outcome.managers, is_complete=outcome.is_complete, has_added=has_added
     )
     # A script must not take a run that has left out a whole node for a success.
-    return status or int(bool(discovery.skipped_nodes))
+    return status or int(bool(discovery.skipped_nodes) or not all(brought_back.values()))
 
 
 def _set_up_hosts(run: Run, add: AddHost) -> tuple[Discovery, _Outcome]:

@@ -36,6 +36,7 @@
       To rotate them, add: -e failoverd_rotate_secrets=true
     quiet: true
 
+# All clusters share the files.
 - name: Refuse a rotation that would skip a server
   ansible.builtin.assert:
     that: __failoverd_down | length == 0
@@ -43,6 +44,6 @@
     quiet: true
   vars:
     __failoverd_down: >-
-      {{ __failoverd_states | dict2items | rejectattr('value.up') | map(attribute='key')
-         | select('in', __failoverd_wanted) | list }}
+      {{ [__failoverd_status.stdout | from_json] | flatten | map(attribute='nodes') | map('dict2items') | flatten
+         | rejectattr('value.up') | map(attribute='key') | reject('in', failoverd_removed_nodes) | list }}
   when: __failoverd_rotated_secrets | length > 0 and __failoverd_is_running

@@ -1,0 +1,54 @@
+"""`setup` brings a node back, but sets data aside only after an answer on a terminal."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from failoverd.core.facts.cluster import ControlState, Guard
+from failoverd.core.facts.values import Epoch
+from failoverd.core.policy import RejoinChoice
+from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.observability.status_document import status_document
+from failoverd.setup.install.absent_nodes import bring_nodes_back
+from tests.support.builders import PAIR, PG2, dead, healthy, held_down, watching
+
+READY = replace(PAIR, can_rejoin=True, rejoin_delay_s=60.0)
+STOPPED = dead(ControlState.SHUT_DOWN_IN_RECOVERY, guard=Guard.FOREIGN)
+
+
+def fenced(policy):
+    daemon = watching(policy)
+    daemon.machine = daemon.machine.with_job(PG2, NodeJob(Job.QUARANTINED, Epoch(0), told=True))
+    return daemon.sees(healthy(), held_down)
+
+
+def events_of_setup(daemon, *, answer=None):
+    """Return the confirmations and requests. Without an answer, there is no terminal."""
+    status, events = status_document("main", daemon.machine, daemon.now, daemon.policy), []
+    link = SimpleNamespace(status=lambda: status, check=str)
+    link.bring_back = lambda node, verb: events.append(verb or "await")
+    dialogue = SimpleNamespace(asks=answer is not None, ask=lambda *_, **__: answer)
+    dialogue.confirm = lambda _: events.append("confirm")
+    options = SimpleNamespace(to_print=False)
+    bring_nodes_back(
+        SimpleNamespace(daemon=link, dialogue=dialogue, options=options, existing=True, imported=())
+    )
+    return events
+
+
+def test_stopped_standby_is_started_after_the_usual_confirmation():
+    assert events_of_setup(watching(READY).sees(healthy(), STOPPED)) == ["confirm", "rejoin"]
+
+
+def test_automatic_rejoin_is_awaited_and_not_hastened():
+    assert events_of_setup(fenced(READY)) == ["await"]
+    assert events_of_setup(fenced(replace(READY, rejoin_delay_s=3600.0))) == []
+
+
+@pytest.mark.parametrize(("answer", "events"), [(None, []), (False, []), (True, ["rejoin"])])
+def test_former_primary_is_rewound_only_after_a_yes(answer, events):
+    daemon = fenced(replace(READY, rejoin=RejoinChoice.MANUAL))
+    assert events_of_setup(daemon, answer=answer) == events
