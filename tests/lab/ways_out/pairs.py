@@ -13,6 +13,7 @@ from typing import Self, TypeVar
 
 from failoverd.core.reporting.next_steps import Action
 from tests.lab.harness.checks.figures import reports_since
+from tests.lab.unattended.shutdowns import wait_until_booted
 from tests.lab.ways_out.clusters import Layout
 from tests.lab.ways_out.complications import COMPLICATIONS
 from tests.lab.ways_out.endings import ENDINGS
@@ -138,7 +139,7 @@ class _MonitorReboot:
         time.sleep(world.draw.uniform(0, 4))
         world.note("failoverd's host reboots.")
         cluster.reboot(cluster.monitor)
-        cluster.monitor.wait_for_systemd()
+        wait_until_booted(cluster, cluster.monitor)
         cluster.wait_until(lambda: cluster.status().get("state"), 60, "the daemon answers")
 
 

@@ -12,6 +12,8 @@ from tests.lab.harness.hosts.host import Host
 PLACEHOLDER = re.compile(r"""--reason (["']?)\.\.\.\1""")
 REASON = '--reason "I have checked its console"'
 YES_OR_NO = re.compile(r"\[y/n\]: $", re.IGNORECASE)
+OFFER = re.compile(r"Add the keeper\? \[y/n\]: $", re.IGNORECASE)
+"""A question that is no confirmation, so the operator takes its default."""
 NAME_PROMPT = re.compile(r"name to confirm: $")
 CONFIRMED_NAME = re.compile(r"confirm-fenced (?:--site )?(\S+)")
 COLOR = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\r")
@@ -28,7 +30,9 @@ def paste(host: Host, command: str, timeout_s: float) -> tuple[int | None, str]:
             if not chunk:
                 return process.wait(), output
             output += COLOR.sub("", chunk.decode(errors="replace"))
-            if YES_OR_NO.search(output):
+            if OFFER.search(output):
+                os.write(process.stdin.fileno(), b"\n")
+            elif YES_OR_NO.search(output):
                 os.write(process.stdin.fileno(), b"y\n")
             elif NAME_PROMPT.search(output):
                 os.write(process.stdin.fileno(), f"{CONFIRMED_NAME.search(command)[1]}\n".encode())

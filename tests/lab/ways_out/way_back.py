@@ -82,6 +82,8 @@ class WayBack:
         server = step["node"] and self._cluster.server(step["node"])
         if step["action"] == Action.BRING_BACK and server in world.lost:
             self._supply_empty_host(server)
+        elif step["action"] == Action.CONFIGURE and "mode to automatic" in step["summary"]:
+            self._cluster.reconfigure({"failover": {"mode": "automatic"}})
         elif _is_check(step):
             return self._follow_check()
         elif step["action"] == Action.COMMAND:
