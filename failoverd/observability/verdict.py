@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from failoverd.core.facts.values import Now
+from failoverd.core.facts.values import NodeName, Now
 from failoverd.core.failover.preview import FailoverPreview
 from failoverd.core.policy import Policy
 from failoverd.core.reporting.next_steps import Action, NextStep, WayOut
-from failoverd.core.reporting.way_back import WayBack, way_back
+from failoverd.core.reporting.way_back import WayBack, room_step, way_back
 from failoverd.core.state.machine import Machine
 from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.problems import planned
@@ -80,6 +80,10 @@ def judge(
 
 def _completed(back: WayBack, problems: list[Problem], machine: Machine) -> WayBack:
     """Make sure that there is a step or an activity, also for a problem that no plan covers."""
+    full = (p.subject for p in problems if p.kind is Kind.DISK_FULL)
+    rooms = [room_step(NodeName(node)) for node in full if node in machine.view.nodes]
+    if rooms and has_working_primary(machine):  # A full disk holds up every other repair.
+        back = replace(back, steps=(*rooms, *(s for s in back.steps if s not in rooms)))
     if back.steps or back.activity:
         return back
     if not has_working_primary(machine) or machine.hold is not None:

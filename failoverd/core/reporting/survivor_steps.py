@@ -35,6 +35,8 @@ from failoverd.text import on_one_line, shell_word, shortened
 FULL_DISK_BYTES = 16 << 20
 """With less free space than a default WAL segment, a full disk explains a failed start."""
 
+_INVALID_PASSWORD = "28P01"  # noqa: S105 - an SQLSTATE
+
 ERROR_CHARACTERS = 120
 """The most characters of another program's error that a step quotes."""
 
@@ -81,6 +83,12 @@ def repair_ssh(plan: StepPlan, node: NodeName) -> StepPlan:
 def repair_login(plan: StepPlan, node: NodeName) -> StepPlan:
     report = plan.machine.view.report(node)
     detail = error_detail(report.fresh.detail or report.held.detail or report.write.detail)
+    # Only a cluster that setup has installed has start gates.
+    is_password = report.fresh.code == _INVALID_PASSWORD and bool(plan.machine.gates)
+    if is_password and plan.machine.primary_report.heard:
+        summary = "Give failoverd's role the password from its file."
+        step = NextStep(Action.COMMAND, summary, node, "failoverd setup", detail=detail)
+        return plan.then(f"failoverd has no SQL access to {node}", step)
     if node != plan.primary and not survives(plan.machine, plan.primary):
         detail = (
             f"{detail} A standby cannot change a role. If that is needed, make sure that"
@@ -218,13 +226,17 @@ def is_disk_full(facts: HostFacts) -> bool:
     return facts.free_bytes is not None and facts.free_bytes < FULL_DISK_BYTES
 
 
+def room_summary(node: NodeName) -> str:
+    return f"Enlarge the disk of {node} or free space there, but delete nothing in pg_wal."
+
+
 def start_repaired(plan: StepPlan, node: NodeName, facts: HostFacts) -> StepPlan:
     """Add the step that removes the cause for which the node's server does not start."""
     obstacle = f"{node} does not start"
     summary, detail = f"Fix the error in the log of {node}.", error_detail(facts.last_error)
     if is_disk_full(facts):
         obstacle, detail = f"the disk of {node} is full", ""
-        summary = f"Enlarge the disk of {node} or free space there, but delete nothing in pg_wal."
+        summary = room_summary(node)
     elif node == plan.primary:
         summary = f"{summary[:-1]}, or restore its data."
     return plan.then(obstacle, NextStep(Action.REPAIR_SERVER, summary, node, detail=detail))

@@ -30,7 +30,12 @@ from failoverd.core.reconcile.rejoins import (
 )
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.step_plan import StepPlan
-from failoverd.core.reporting.survivor_steps import repair_login, repair_ssh, start_repaired
+from failoverd.core.reporting.survivor_steps import (
+    repair_login,
+    repair_ssh,
+    room_summary,
+    start_repaired,
+)
 from failoverd.core.state import events
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.machine import Machine
@@ -77,6 +82,10 @@ def way_back(machine: Machine, now: Now, policy: Policy) -> WayBack:
         elif result is not None:
             plan = result
     return WayBack(_with_one_setup(_without_limits(plan).steps), " ".join(activities))
+
+
+def room_step(node: NodeName) -> NextStep:
+    return NextStep(Action.REPAIR_SERVER, room_summary(node), node)
 
 
 def setup_command(machine: Machine) -> str:
@@ -162,14 +171,15 @@ def _for_host(plan: StepPlan, node: NodeName) -> StepPlan | str | None:
     machine, name = plan.machine, shell_word(node)
     report, memory, setup = machine.view.report(node), machine.memory, setup_command(machine)
     look, changed = report.host.look, changed_identity(memory, report)
-    if node in memory.shut_down_standbys:
-        return f"failoverd is waiting for the host of {node} to boot."
-    if node in memory.maintenance:
-        summary = f"When the work on {node} is done, end its maintenance."
-        return _offered(plan, summary, events.OperatorMaintains("", node, None))
     if HOST_KEY in changed:
         line = setup if machine.gates else f"failoverd accept {name}"
         return _command(plan, f"If {node} was reinstalled, verify its new host key.", node, line)
+    if node in memory.shut_down_standbys:
+        if look.outcome is not Outcome.MISCONFIGURED:
+            return f"failoverd is waiting for the host of {node} to boot, or to be replaced."
+    elif node in memory.maintenance:
+        summary = f"When the work on {node} is done, end its maintenance."
+        return _offered(plan, summary, events.OperatorMaintains("", node, None))
     if machine.awaits_upgrade(node):
         return _command(plan, f"Finish the upgrade of {node}.", node, SETUP)
     if look.outcome in SILENT and not (report.heard or report.is_host_slow):

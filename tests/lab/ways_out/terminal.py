@@ -12,7 +12,7 @@ from tests.lab.harness.hosts.host import Host
 PLACEHOLDER = re.compile(r"""--reason (["']?)\.\.\.\1""")
 REASON = '--reason "I have checked its console"'
 YES_OR_NO = re.compile(r"\[y/n\]: $", re.IGNORECASE)
-OFFER = re.compile(r"Add the keeper\? \[y/n\]: $", re.IGNORECASE)
+OFFER = re.compile(r"Add the keeper\? \[y/n\]: \Z", re.IGNORECASE)
 """A question that is no confirmation, so the operator takes its default."""
 NAME_PROMPT = re.compile(r"name to confirm: $")
 CONFIRMED_NAME = re.compile(r"confirm-fenced (?:--site )?(\S+)")

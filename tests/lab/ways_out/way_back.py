@@ -64,6 +64,7 @@ class WayBack:
                     return None
                 if not (steps or status["activity"]):
                     self._operator.fail(Failure.NO_ADVICE, status["headline"][0])
+                steps = steps or self._for_host_that_stays_off(status)
                 key = steps and (steps[0]["action"], steps[0]["node"], steps[0]["command"])
                 since, offered = since if key == offered else time.monotonic(), key
                 patience_s = CHECK_PATIENCE_S if steps and _is_check(steps[0]) else PATIENCE_S
@@ -73,6 +74,15 @@ class WayBack:
             time.sleep(2)
         self._operator.fail(Failure.UNPROTECTED, self._last_text.partition("\n")[0])
         return None
+
+    def _for_host_that_stays_off(self, status) -> list[Step]:
+        """Replace a host that was shut down for good, which failoverd cannot know."""
+        awaited = {p["subject"] for p in status["verdict"]["problems"] if p["level"] == "pending"}
+        return [
+            {"action": Action.BRING_BACK, "node": s.name, "command": "", "summary": "Replace it."}
+            for s in self._world.lost
+            if s.name in awaited and not s.is_on
+        ]
 
     def _take(self, step: Step) -> bool:
         """Take a step, and return whether the operator can go on."""
