@@ -83,7 +83,8 @@ def node_notes(status: Status) -> Iterator[str]:
     rolling = status.get("rolling_restart")
     if rolling is not None and rolling["step"] == "stopped":
         yield f"To resume the rolling restart: {rolling['command']}"
-        yield "To abandon it: failoverd restart --cancel"
+        if not status.get("repair_steps"):
+            yield "To abandon it: failoverd restart --cancel"
     elif rolling is not None and rolling["detail"]:
         yield f"The rolling restart is waiting, because {rolling['detail']}"
 

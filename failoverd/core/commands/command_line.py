@@ -23,6 +23,8 @@ def as_command(command: events.Command) -> str:
             return f"failoverd failover{target}{_accept_loss_option(accepted)}{overrule}"
         case events.OperatorAcknowledges():
             return "failoverd ack"
+        case events.OperatorCancelsRestart():
+            return "failoverd restart --cancel"
         case events.OperatorResume():
             return "failoverd resume"
         case events.OperatorRelaxes(until=until):

@@ -40,11 +40,14 @@ from failoverd.core.state import events
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase
+from failoverd.core.state.rolling_restart import RollingStep
 from failoverd.core.state.states import Paused, Watching
 from failoverd.text import shell_word
 
 SETUP = "failoverd setup"
 _SETS_ASIDE = "This sets aside any data that only {} has."
+_PATIENT_ATTEMPTS = 5
+"""How often a standby may fail to follow the primary before an operator gets a step."""
 _COPYING = (events.OperatorRejoins, events.OperatorRebuilds)
 
 FINISH_ROTATION = NextStep(
@@ -146,7 +149,11 @@ def _allowed_to_act(plan: StepPlan) -> StepPlan:
 
 
 def _without_limits(plan: StepPlan) -> StepPlan:
-    """Add the steps that end a relaxation and a rate limit."""
+    """Add the steps that end a stopped rolling restart, a relaxation and a rate limit."""
+    restart = plan.machine.rolling_restart
+    if restart is not None and restart.step is RollingStep.STOPPED:
+        summary = "Unless you resume the rolling restart, abandon it."
+        plan = _offered(plan, summary, events.OperatorCancelsRestart("")) or plan
     if plan.machine.relaxed is not None and not plan.steps and _do_all_stream(plan):
         strict = events.OperatorRelaxes("", None)
         plan = _offered(plan, "Let commits wait for replication again.", strict) or plan
@@ -314,6 +321,9 @@ def _for_running(plan: StepPlan, node: NodeName) -> StepPlan | str | None:
     if server is None:
         is_ours = Outcome.MISCONFIGURED in (report.fresh.outcome, report.held.outcome)
         return repair_login(plan, node) if is_ours else None
+    if job is not None and job.attempt >= _PATIENT_ATTEMPTS and not server.streams:
+        summary = f"Unless {node} begins to stream, make it a standby again."
+        return _rejoined(plan, node, summary, _SETS_ASIDE.format(node))
     if job is not None:
         return f"failoverd is making {node} follow {plan.primary}."
     if server.replay_paused:

@@ -15,7 +15,17 @@ from failoverd.core.state.events import Observed, OperatorMaintains, OperatorPau
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.states import Fencing, Watching
 from failoverd.observability.status_document import status_document
-from tests.support.builders import PAIR, PG2, dead, gone, healthy, held_down, streaming, watching
+from tests.support.builders import (
+    PAIR,
+    PG2,
+    cut_off,
+    dead,
+    gone,
+    healthy,
+    held_down,
+    streaming,
+    watching,
+)
 from tests.support.strict_pair import StrictPair
 
 READY = replace(PAIR, can_rejoin=True, rejoin_delay_s=60.0)
@@ -78,6 +88,14 @@ def test_fenced_node_has_a_step_only_if_it_does_not_rejoin_by_itself(choice):
     assert [bool(step["risk"]) for step in document["repair_steps"]] == (
         [] if choice is RejoinChoice.AUTO else [True]
     )
+
+
+def test_standby_that_keeps_failing_to_follow_gets_a_step():
+    daemon = watching(READY).sees(healthy(), cut_off())
+    for attempt, expected in ((1, []), (5, ["failoverd rejoin pg2"])):
+        job = NodeJob(Job.REPOINTING, Epoch(0), attempt)
+        daemon.machine = daemon.machine.with_job(PG2, job)
+        assert steps(daemon) == expected
 
 
 def test_no_command_is_advised_for_a_lost_host():
