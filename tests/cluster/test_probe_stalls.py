@@ -82,13 +82,13 @@ async def test_status_is_read_while_every_catalog_is_locked(pair, index):
     probe = SqlProbe(target.address, monotonic, lambda: None)
     await probe.round(5, write_check=True, fresh_due=True)
     # That resets part of what the session has cached about roles.
-    postgres.sql(primary, f"create role newcomer{index} login")
+    postgres.sql(primary, "drop role if exists newcomer; create role newcomer login")
     assert (await probe.round(5, write_check=False, fresh_due=False)).held.ok
     tables = postgres.sql(primary, f"{CATALOGS} and relname !~ '^pg_(group|.*user.*)'").split()
     with locked(primary, ", ".join(tables)):
         async with asyncio.timeout(10):
-            while (await connect(target.address, monotonic, TIMEOUT_S))[1] is not None:
-                pass  # A standby has yet to replay the locks.
+            while session := (await connect(target.address, monotonic, TIMEOUT_S))[1]:
+                await session.close()  # A standby has yet to replay the locks.
         for _ in range(2):
             result = await probe.round(1, write_check=True, fresh_due=False)
             assert result.held.ok, result.held
