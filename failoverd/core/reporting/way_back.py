@@ -16,7 +16,7 @@ from failoverd.core.diagnosis.node_identity import changed_identity
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
 from failoverd.core.diagnosis.starting_standby import is_replay_stuck, start_obstacle
 from failoverd.core.diagnosis.stranded import has_unknown_upstream, lacks_upstream
-from failoverd.core.facts.cluster import BECOME, HOST_KEY, SILENT, Guard, Outcome
+from failoverd.core.facts.cluster import BECOME, HOST_KEY, NO_HOST_KEY, SILENT, Guard, Outcome
 from failoverd.core.facts.safeguards import REINSTALL
 from failoverd.core.facts.values import NodeName, Now
 from failoverd.core.failover.crash_restart_safety import down_facts, why_not_restart
@@ -178,6 +178,9 @@ def _for_host(plan: StepPlan, node: NodeName) -> StepPlan | str | None:
     machine, name = plan.machine, shell_word(node)
     report, memory, setup = machine.view.report(node), machine.memory, setup_command(machine)
     look, changed = report.host.look, changed_identity(memory, report)
+    if look.code == NO_HOST_KEY:
+        summary = f"Verify the host key at the new address of {node}."
+        return _command(plan, summary, node, f"failoverd accept {name}")
     if HOST_KEY in changed:
         line = setup if machine.gates else f"failoverd accept {name}"
         return _command(plan, f"If {node} was reinstalled, verify its new host key.", node, line)

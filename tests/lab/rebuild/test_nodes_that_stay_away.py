@@ -70,7 +70,7 @@ def test_standby_follows_the_primary_to_its_new_address(lab):
     config.write_text(config.read_text().replace(old_address, NEW_ADDRESS))
     monitor.run([*renumber, "/root/.ssh/config", "/root/.ssh/known_hosts"])
     monitor.failoverd("reload")
-    status = wait_for_status(monitor, "no SSH host key is known.*: failoverd accept pg1").string
+    status = wait_for_status(monitor, "(?s): failoverd accept pg1.*no SSH host key is known").string
     assert "has changed" not in status
     monitor.failoverd("accept", "--yes", "pg1")
     pg1.wait_for_sql("select pg_is_in_recovery()", "f", timeout_s=60)
@@ -124,7 +124,7 @@ def test_standby_that_accepts_no_connections_is_diagnosed_in_another_language(la
     pg2.run(["env", "LC_ALL=C.UTF-8", *start], user="postgres")  # Otherwise the log is ASCII.
     monitor.failoverd("maintenance", "off", "pg2")
 
-    match = wait_for_status(monitor, r"pg2 needs the WAL file .*ВАЖНО.*\n.*:\s+failoverd (.*)")
+    match = wait_for_status(monitor, r"(?s)failoverd (rebuild \w+).*pg2 needs the WAL file .*ВАЖНО")
     assert "The standby pg2 is starting up." in match.string
     assert "failoverd rebuild pg2" in monitor.failoverd("check", check=False, timeout_s=90).stdout
     monitor.failoverd(*match[1].split(), "--yes", timeout_s=120)

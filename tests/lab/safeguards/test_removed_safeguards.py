@@ -50,7 +50,7 @@ def reported(cluster, node):
 
 def run_printed_fix(cluster):
     lines = cluster.monitor.failoverd_output("status").splitlines()
-    (fix,) = (line.partition(": failoverd ")[2] for line in lines if "To reinstall" in line)
+    (fix,) = (line.partition(": failoverd ")[2] for line in lines if "--start-gate" in line)
     cluster.monitor.failoverd(*fix.split(), "--yes", timeout_s=300)
 
 
