@@ -133,7 +133,7 @@ def test_standby_that_accepts_no_connections_is_diagnosed_in_another_language(la
     pg2.pg_ctl_stop()
     pg2.configure({"hot_standby": "off"})
     pg2.start()
-    match = wait_for_status(monitor, r"hot_standby is off.*\n.*:\s+failoverd (.*)")
+    match = wait_for_status(monitor, r"(?s)failoverd (rejoin \w+).*hot_standby is off")
     pg2.configure({"hot_standby": "on"})
     monitor.failoverd(*match[1].split(), "--yes", timeout_s=120)
     wait_until_all_stream(cluster)
