@@ -119,7 +119,7 @@ def _configuration_if_stopped(obj: Context) -> Configuration | None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def history(obj: Context, *, as_json: bool) -> None:
-    """List failovers, refusals and false alarms, newest first."""
+    """List failovers, refusals, outages and false alarms, newest first."""
     with _incidents(obj) as incidents:
         rows = incidents.listed()
     if as_json:

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import ClusterView
 from failoverd.core.reporting.journal_entry import EntryKind, JournalEntry
 from failoverd.core.state.states import StateName
@@ -116,7 +117,9 @@ def insert_taken(db: sqlite3.Connection, items: Sequence[Encoded]) -> MachineRow
 
 
 def _is_suspicion(entry: JournalEntry) -> bool:
-    """Return whether an entry is about a suspected failure, a refused failover or a restart."""
+    """Return whether an entry is about an outage, a suspicion, a refused failover or a restart."""
+    if entry.ends_outage or (entry.diagnosis == Diagnosis.READ_ONLY and entry.old_primary):
+        return True
     is_result = entry.outcome is not None or bool(entry.restarts or entry.adopted)
     return is_result or StateName.SUSPECT in (entry.from_state, entry.to_state)
 

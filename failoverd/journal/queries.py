@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
+from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import ClusterView
 from failoverd.core.facts.values import Epoch, Now, WallTime
 from failoverd.core.policy import Policy
@@ -272,9 +273,14 @@ _ENDS_STARTUP = (
 )
 """If the daemon was restarted during a suspicion, no entry leaves the state `suspect`."""
 
+_TURNS_READ_ONLY = (
+    f"(json_extract(entry, '$.kind') = '{EntryKind.DIAGNOSIS}'"
+    f" AND json_extract(entry, '$.diagnosis') = '{Diagnosis.READ_ONLY}')"
+)
+
 _IS_SUSPICION = (
     "(json_extract(entry, '$.from_state') = 'suspect' OR json_extract(entry, '$.to_state') ="
     " 'suspect' OR (epoch = 0 AND coalesce(json_extract(entry, '$.outcome'),"
     " json_extract(entry, '$.restarts'), json_extract(entry, '$.last_failed_s_ago')) IS NOT NULL)"
-    f" OR {_IS_ADOPTION} OR {_ENDS_STARTUP})"
+    f" OR {_IS_ADOPTION} OR {_ENDS_STARTUP} OR {_TURNS_READ_ONLY})"
 )

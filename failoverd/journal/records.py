@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
-from failoverd.core.diagnosis.diagnosis import FINE
+from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis
 from failoverd.core.facts.cluster import ClusterView
 from failoverd.core.facts.values import Epoch, Now, WallTime
 from failoverd.core.policy import Policy
@@ -102,8 +102,8 @@ def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[False
     """Group journal entries into false alarms: suspected failures that led to no failover.
 
     Each input is a record ID, whether the record is part of an incident, and its entry. Refused
-    failovers, restarts and promotions by hand are listed in the same way. The result is oldest
-    first. A suspicion that led to an incident belongs to that incident and is skipped.
+    failovers, restarts, promotions by hand and read-only periods are listed in the same way. The
+    result is oldest first. A suspicion that led to an incident belongs to that incident.
     """
     alarms: list[FalseAlarm] = []
     first, suspected = 0, tuple[TimedEntry, ...]()
@@ -125,9 +125,16 @@ def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[False
             suspected = ()
         elif (index := _alarm_ended_by(timed, alarms)) is not None:
             alarms[index] = replace(alarms[index], told=(*alarms[index].told, timed))
+        elif _turns_read_only(timed.entry, alarms):
+            alarms.append(FalseAlarm(number, (timed,)))
         elif timed.entry.from_state is StateName.STARTING and timed.entry.down_s_ago is not None:
             alarms.append(FalseAlarm(number, (timed,)))  # It was down while the daemon was away.
     return (*alarms, *([FalseAlarm(first, suspected)] if suspected else []))
+
+
+def _turns_read_only(entry: JournalEntry, alarms: Sequence[FalseAlarm]) -> bool:
+    is_known = bool(alarms) and alarms[-1].told[-1].entry.diagnosis == Diagnosis.READ_ONLY
+    return entry.diagnosis == Diagnosis.READ_ONLY and not is_known
 
 
 def _resumes(entry: JournalEntry) -> bool:

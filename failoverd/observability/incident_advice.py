@@ -105,6 +105,8 @@ def _timeline_step(records: TimedEntries, new: str) -> str:
 
 
 def _step_after_recovery(head: IncidentSummary, primary: str) -> str:
+    if head["diagnosis"] == "read_only":
+        return "failoverd took no action, because `default_transaction_read_only` was on."
     if head.get("was_down"):
         return (
             f"Look for the cause in the server log of {primary}. If that host was cut off, its"
@@ -112,8 +114,8 @@ def _step_after_recovery(head: IncidentSummary, primary: str) -> str:
         )
     return (
         "failoverd took no action. If this happens often, see the full report for the failed"
-        " probes. Typical causes are packet loss, overload, a locked system catalog, a server out"
-        " of connections, or a timeout that is too short (`detection`, docs/detection.md)."
+        " probes. Typical causes are packet loss, overload, a stalled disk, a locked system"
+        " catalog, a server out of connections, or a timeout that is too short (docs/detection.md)."
     )
 
 

@@ -184,8 +184,10 @@ def outage_without_failover(incident: IncidentSummary) -> str:
     was_down = incident.get(
         "was_down", incident["diagnosis"] in ("crashed", "stopped", "recovering")
     )
-    if was_down or (is_busy and incident.get("outage_min_s")):
+    if was_down or incident.get("outage_min_s"):
         return f"writes were down on {primary}"
+    if incident["diagnosis"] == "read_only":
+        return f"{primary} was set to read-only"
     return f"{primary} did not accept new sessions" if is_busy else ""
 
 

@@ -59,6 +59,8 @@ def track_outage(
     if diagnosis is Diagnosis.SYNC_BLOCKED:
         is_known = known is not None and known.hangs_since is not None
         return known if is_known else Outage(before.primary_lsn_at, hangs_since=primary.began_at)
+    if diagnosis is Diagnosis.READ_ONLY:
+        return _while_failing(before, memory, primary, diagnosis, policy)
     if diagnosis in FINE:
         return None
     if not accepts_no_writes(diagnosis, memory):

@@ -57,7 +57,7 @@ class Divergence:
     @property
     def sentence(self) -> str:
         at_least = "" if self.complete and not self.running else "at least "
-        running = ", and may still accept writes" if self.running else ""
+        running = ", and its processes have not exited" if self.running else ""
         if self.complete and not self.commits and not self.wal_bytes:
             has = "so far has" if self.running else "has"
             return f"{self.node} {has} no transaction that {self.against} lacks{running}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from failoverd.core.diagnosis.diagnosis import diagnose, was_stopped_by_switch
+from failoverd.core.diagnosis.diagnosis import Diagnosis, diagnose, was_stopped_by_switch
 from failoverd.core.diagnosis.outage import is_gap
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.values import Instant, NodeName
@@ -210,6 +210,7 @@ def _old_primary(
     suspects = isinstance(after.state, states.Suspect) and before.visit != after.visit
     if begins or outcome is not None:
         return before.memory.primary
+    suspects = suspects or Diagnosis.READ_ONLY is after.diagnosis is not before.diagnosis
     return after.memory.primary if suspects else None
 
 

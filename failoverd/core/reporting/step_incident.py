@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.diagnosis.diagnosis import FINE
+from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis
 from failoverd.core.diagnosis.memory import Outage
 from failoverd.core.facts.cluster import SyncBypass
 from failoverd.core.facts.evidence import WalLoss
@@ -96,7 +96,8 @@ def ended_outage(before: Machine, after: Machine) -> Outage | None:
     If its commits hang at first, the outage is returned a second time when they resume.
     """
     outage = before.memory.outage
-    if before.diagnosis in FINE and after.memory.outage is not None:
+    is_still_down = before.diagnosis in FINE or after.diagnosis is Diagnosis.READ_ONLY
+    if is_still_down and after.memory.outage is not None:
         return None
     is_back = after.diagnosis in FINE and after.memory.primary == before.memory.primary
     return outage if is_back and outage is not None and outage.failed_by is not None else None

@@ -59,6 +59,7 @@ from tests.support.builders import (
     dead,
     gone,
     healthy,
+    look,
     says,
     sender,
     streaming,
@@ -329,6 +330,31 @@ async def test_full_server_is_not_called_a_false_alarm(first, then, happened, ou
     report = Incidents(journal).text("main", row["id"], "markdown")
     journal.close()
     assert history_row(row)[1:5] == (happened, "", "", outage)
+    assert report.startswith("# Outage s")
+
+
+def frozen(name, at):
+    return replace(healthy()(name, at), write=look(Outcome.TIMED_OUT, at))
+
+
+@pytest.mark.parametrize(
+    ("fault", "happened", "outage"),
+    [
+        (healthy(read_only=True), "pg1 was set to read-only", "at most 18.0 s"),
+        (frozen, "writes were down on pg1", "16.0 to 28.0 s"),
+    ],
+)
+async def test_primary_that_answers_but_takes_no_writes_is_listed(
+    fault, happened, outage, tmp_path
+):
+    cluster = reported(replace(NO_RESTARTS, on_unwritable="alert"), GateState.NONE)
+    for node in ([fault] * 17 + [healthy()] * 8) * 2:
+        cluster.sees(node, streaming())
+    journal = await cluster.written_to(tmp_path)
+    rows = Incidents(journal).listed("main")
+    report = Incidents(journal).text("main", rows[0]["id"], "markdown")
+    journal.close()
+    assert [history_row(row)[1:5] for row in rows] == [(happened, "", "", outage)] * 2
     assert report.startswith("# Outage s")
 
 

@@ -47,7 +47,7 @@ def test_incomplete_count_is_described_as_lower_bound():
     )
     incomplete = divergence(complete=False, running=True).sentence
     assert "at least 7 transactions and at least 900 bytes" in incomplete
-    assert incomplete.endswith("and may still accept writes")
+    assert incomplete.endswith("and its processes have not exited")
 
 
 def test_count_of_a_node_that_still_writes_is_a_lower_bound_without_a_last_commit():
