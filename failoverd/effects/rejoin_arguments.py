@@ -49,6 +49,7 @@ def following_arguments(
         "slot": slot,
         "start": ready.field("retained_from"),
         "oldest_wal": ready.field("oldest_wal"),
+        "taken_from": ready.field("taken_from"),
         "source_conninfo": _conninfo(replication, primary),
         "secret_passfile": "" if secret is None else passfile_line(secret),
         "secret_settings": "\n".join(lines),

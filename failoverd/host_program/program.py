@@ -101,6 +101,7 @@ NEWER_ARGUMENTS = frozenset(
         "secret_logins",
         "shutdown",
         "stall",
+        "taken_from",
         "tools_stamp",
         "unrelated_managers",
         "wal_location",

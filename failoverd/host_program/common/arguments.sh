@@ -18,7 +18,7 @@ made_of '0-9' rate request stall
 made_of '0-9 ' pids
 made_of '0-9.' seconds
 made_of '0-9./' address
-made_of '0-9A-Fa-f/' oldest_wal start until
+made_of '0-9A-Fa-f/' oldest_wal start taken_from until
 made_of '0-9A-F:/ ' history shutdown
 made_of '0-9A-F ' segments
 made_of 'a-z0-9_' ask method mode packer slot verb

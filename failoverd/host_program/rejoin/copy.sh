@@ -125,7 +125,7 @@ delete_old_data() {
 		rejoin_failed "$FD_source is no longer on timeline $FD_timeline, so nothing was deleted" interrupted
 	if [ "$CONTENT" = cluster ]; then
 		find_fork
-		[ -z "$FORK" ] || keep_its_wal link_or_duplicate ||
+		[ -z "$FORK" ] || { keep_its_wal link_or_duplicate && keep_unarchived_wal; } ||
 			rejoin_failed "the WAL that only this node has could not be saved in $WORK, so nothing was deleted"
 	fi
 	enter deleting

@@ -221,7 +221,7 @@ start_rejoining() {
 	{
 		for name in $FD_forward system_identifier owner epoch incident source method history timeline total \
 			tablespaces limit source_conninfo secret_passfile secret_settings slot start request stall rate in_place again \
-			restore copy_command copy_from copy_conninfo locations wal_location oldest_wal behind; do
+			restore copy_command copy_from copy_conninfo locations wal_location oldest_wal taken_from behind; do
 			eval "value=\${FD_$name-}"
 			printf 'FD_%s=%s\n' "$name" "$(in_quotes "$value")"
 		done
@@ -243,7 +243,7 @@ verb_rejoin_finish() {
 	[ -e "$DATA/standby.signal" ] || not_done not_finished "there is no standby.signal in $DATA"
 	[ "$(echo 'select pg_is_in_recovery()' | sql)" = t ] || not_done not_finished "the server is not in recovery"
 	[ -n "$PHASE" ] || [ ! -e "$DATA/failoverd.guard" ] || drop_slots_of_former_primary
-	[ -n "$PHASE" ] || [ "$(count_unarchived)" = 0 ] || { make_work && keep_unarchived_wal; } ||
+	[ -n "$PHASE" ] || ! would_lose_unarchived_wal || { make_work && keep_unarchived_wal; } ||
 		not_done not_finished "its unarchived WAL could not be saved in $WORK"
 	give_up_archiving
 	remove_files "$DATA/failoverd.guard" || not_done not_finished "failoverd's marker file $DATA/failoverd.guard could not be removed"
@@ -302,6 +302,7 @@ verb_rejoin_source() {
 	[ "$tablespaces" = 0 ] || { "$needs_data" && say_tablespaces 'pg_tablespace_size(oid) / 1024'; } || say_tablespaces 0
 	[ ! -L "$DATA/pg_wal" ] || say wal_location "$(readlink "$DATA/pg_wal")"
 	say_oldest_wal
+	say_taken_from
 	[ -z "$forks" ] || printf '%s\n' "$forks"
 	finish 0 ready ""
 }

@@ -38,7 +38,8 @@ verb_rejoin_run() {
 	[ ! -e "$WORK/cancel" ] || rejoin_failed "it was cancelled" cancel
 	REJOIN_UNTOUCHED=
 	[ ! -f "$DATA/PG_VERSION" ] || keep_guard
-	[ "$CONTENT" != cluster ] || keep_unarchived_wal || rejoin_failed "its unarchived WAL could not be saved in $WORK"
+	[ "$CONTENT" != cluster ] || ! would_lose_unarchived_wal || keep_unarchived_wal ||
+		rejoin_failed "its unarchived WAL could not be saved in $WORK"
 	stop_what_runs
 	exec 9<&-
 	# Restore the node's own files if an earlier run stopped before its rewind began.
@@ -459,7 +460,7 @@ use_saved_files() {
 rewind() {
 	METHOD=rewind
 	read_control
-	keep_its_wal cp -p || rejoin_failed "the WAL that only this node has could not be saved in $WORK"
+	{ keep_its_wal cp -p && keep_unarchived_wal; } || rejoin_failed "the WAL that only this node has could not be saved in $WORK"
 	save_common_wal
 	lock_and_check
 	enter rewinding

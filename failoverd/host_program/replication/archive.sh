@@ -27,9 +27,8 @@ verb_take_over() {
 	bound_slots
 	each_entry "$DATA/$LATER_TIMELINES" show_timeline # A standby asks for skipped timelines too.
 	there=$(ls "$DATA/pg_wal") || cannot "pg_wal cannot be read"
-	read_own_timeline
-	taken_file=$HOST_STATE/$SYSTEM_IDENTIFIER.$FD_port.taken_over
-	taken_before=$(grep -s "^$OWN_TIMELINE " "$taken_file") taken=''
+	read_taken_over
+	taken=''
 	for segment in $FD_segments; do
 		case $segment in ????????) ending=$segment.history segment=$segment.history ;; *) ending=${segment#????????} ;; esac
 		case $taken_before in *"$segment"*) continue ;; esac
@@ -47,6 +46,27 @@ verb_take_over() {
 	finish 0 taken_over ""
 }
 
+# Set taken_before to this timeline's number and the files that it has taken over, or to nothing.
+read_taken_over() {
+	read_own_timeline
+	taken_file=$HOST_STATE/$SYSTEM_IDENTIFIER.$FD_port.taken_over
+	taken_before=$(grep -s "^$OWN_TIMELINE " "$taken_file")
+}
+
+# Report where the WAL begins that this primary has taken over, if any. It does not archive an earlier
+# segment, even one that it still has.
+say_taken_from() {
+	is_number "$WAL_SEGMENT" || return 0
+	read_taken_over
+	first_taken=''
+	for segment in $taken_before; do
+		is_segment_name "$segment" || continue
+		number_segment "$segment"
+		[ "${first_taken:=$SEGMENT_NUMBER}" -le "$SEGMENT_NUMBER" ] || first_taken=$SEGMENT_NUMBER
+	done
+	[ -z "$first_taken" ] || { name_position "$((first_taken * WAL_SEGMENT))" && say taken_from "$POSITION"; }
+}
+
 # Mark a rejoined node's WAL files as archived, like those of any standby. Its successor has taken them
 # over, so the node would archive them a second time if it were promoted again.
 give_up_archiving() {
@@ -59,12 +79,19 @@ give_up_file() {
 	case $1 in *.ready) mv -f "$1" "${1%.ready}.done" 2>/dev/null || : ;; esac
 }
 
-# Save the WAL files that this node has not archived, unless its new primary is known to have them.
+# Succeed if the node has unarchived WAL that it would neither archive nor retain as a standby.
+would_lose_unarchived_wal() {
+	[ "$(count_unarchived)" != 0 ] && [ "$(configured archive_mode)" != always ]
+}
+
+# Save the WAL files that this node has not archived, unless its new primary archives them.
 # A standby removes them at its next restartpoint. A hard link would not do, because PostgreSQL
 # recycles a segment by overwriting it.
 keep_unarchived_wal() {
 	{ [ "$(count_unarchived)" != 0 ] && is_number "$WAL_SEGMENT"; } || return 0
 	find_fork
+	# A rewind saves what follows the fork.
+	covered_from=${FD_taken_from:-$FORK}
 	# Neither a recovery nor a rewind reads what precedes the last checkpoint before the fork.
 	needed_from=0
 	read_position "$CHECKPOINT_LSN"
@@ -80,15 +107,15 @@ keep_if_unarchived() {
 	unarchived=${unarchived%.ready}
 	{ is_segment_name "$unarchived" && [ -f "$DATA/pg_wal/$unarchived" ]; } || return 0
 	number_segment "$unarchived"
-	if is_lsn "$FD_oldest_wal"; then
-		read_position "$FD_oldest_wal"
+	if is_lsn "$covered_from"; then
+		read_position "$covered_from"
 		[ "$SEGMENT_NUMBER" -lt "$((BYTES / WAL_SEGMENT))" ] || return 0
 	fi
 	make_kept_wal || return 1
 	# Unarchived WAL may have filled the disk, so move what can be moved.
 	if [ "$SEGMENT_NUMBER" -lt "$needed_from" ]; then
 		move_into "$kept_wal" "$DATA/pg_wal/$unarchived"
-	else
+	elif [ ! -f "$kept_wal/$unarchived" ]; then
 		cp -p "$DATA/pg_wal/$unarchived" "$kept_wal/$unarchived.new" && put_in_place "$kept_wal/$unarchived.new" "$kept_wal/$unarchived"
 	fi
 }

@@ -114,6 +114,7 @@ class Pair:
             "timeline": source.field("timeline"),
             "total": source.field("size_kb"),
             "oldest_wal": source.field("oldest_wal"),
+            "taken_from": source.field("taken_from"),
             "tablespaces": source.field("tablespaces"),
             "source_conninfo": conninfo,
             "secret_passfile": "*:*:*:*:a word that nobody asks for",
@@ -301,6 +302,52 @@ async def test_returning_primary_does_not_archive_what_its_successor_has(
     postgres.stop(pair.new)
     postgres.sql(pair.old, "select pg_promote();")
     servers.wait_until((archive / complete_segment(pair.old)).exists, "the archiver to go on")
+
+
+async def fail_over_beside_a_broken_archive(pair, *, diverges=False):
+    """Return a segment that both servers have, but that no checkpoint needs and nobody archived."""
+    segment = complete_segment(pair.old)
+    postgres.sql(pair.old, "checkpoint;")
+    pair.wait_until_received()
+    if diverges:
+        pair.diverge()
+    postgres.stop(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    return segment
+
+
+def saved_segments(server):
+    return {file.name for file in server.directory.glob("data.failoverd/wal-*/*")}
+
+
+@pytest.mark.parametrize("is_taken_over", [False, True])
+async def test_rejoin_saves_unarchived_wal_unless_the_successor_archives_it(
+    installation, work_dir, running, is_taken_over
+):
+    settings = {"archive_mode": "on", "archive_command": "false", "wal_keep_size": "256MB"}
+    pair = Pair(installation, work_dir, running, **settings)
+    segment = await fail_over_beside_a_broken_archive(pair)
+    if is_taken_over:
+        assert (await host_client(pair.new).act("take_over", segments=segment)).done
+    await pair.rejoin()
+    assert (segment in saved_segments(pair.old)) is not is_taken_over
+
+
+@pytest.mark.parametrize("diverges", [False, True])
+async def test_node_that_always_archives_keeps_its_wal_in_place_unless_it_is_rewound(
+    installation, work_dir, running, diverges
+):
+    settings = {"archive_mode": "always", "archive_command": "false", "wal_keep_size": "256MB"}
+    pair = Pair(installation, work_dir, running, **settings)
+    segment = await fail_over_beside_a_broken_archive(pair, diverges=diverges)
+    (pair.new.data_dir / "pg_wal" / segment).unlink()
+    for older in (pair.new.data_dir / "pg_wal").glob("00000001" + "?" * 16):
+        if older.name < segment:
+            older.unlink()
+    await pair.rejoin()
+    assert (segment in saved_segments(pair.old)) is diverges
+    assert diverges or (pair.old.data_dir / "pg_wal" / segment).exists()
 
 
 async def test_rejoin_keeps_an_archive_that_it_needs_but_cannot_try(
