@@ -41,7 +41,7 @@ def offer_new_host_keys(run: Run) -> None:
             run.daemon.offer_host_key(name, run.record.target_of(name))
 
 
-def is_replaced_by_empty_host(host: Found, node: NodeStatus) -> bool:
+def is_replaced_by_empty_host(run: Run, host: Found, node: NodeStatus) -> bool:
     """Return whether a host without the cluster's server lacks failoverd's program and the data.
 
     A new host key must have been accepted first, because `add` would trust it without asking.
@@ -49,9 +49,16 @@ def is_replaced_by_empty_host(host: Found, node: NodeStatus) -> bool:
     data_dir = node["installation"].get("data_dir")
     if host.watched or node["changed"] or not data_dir or host.machine.user != "root":
         return False
-    # A server that runs there is the unused one that the packages have created.
-    version_file = shlex.quote(f"{data_dir}/PG_VERSION")
-    return bool(host.servers) or host.machine.run(f"[ ! -e {version_file} ]").status == 0
+    if host.servers:
+        return True  # That is the unused one that the packages have created.
+    directory, status = shlex.quote(data_dir), _status(run)
+    if host.machine.run(f"[ ! -e {directory}/PG_VERSION ]").status == 0:
+        return True
+    # That cluster may also be stopped. `add` refuses to move aside one that has been used.
+    # The control file begins with the system identifier. Source: src/include/catalog/pg_control.h.
+    found = host.machine.run(f"od -An -N8 -tu8 {directory}/global/pg_control").output.strip()
+    expected = status and status["system_identifier"]
+    return bool(found and expected) and found != expected
 
 
 def bring_nodes_back(run: Run) -> dict[str, bool]:

@@ -12,10 +12,10 @@ from failoverd.config.policy import USUAL_PASSWORD_FILE
 from failoverd.setup.editing.config_edit import load_text
 from failoverd.setup.execution.installed import Installed, installed_on, live_daemons
 from failoverd.setup.health import health_responder
-from failoverd.setup.hosts.findings import Member
 from failoverd.setup.hosts.shell import in_parallel
 from failoverd.setup.install.answers import Answers
 from failoverd.setup.install.dialogue import Dialogue
+from failoverd.setup.install.discovery import Discovery, configured_name
 from failoverd.setup.install.draft import Draft
 from failoverd.setup.install.options import Options
 from failoverd.setup.install.replacement import (
@@ -54,8 +54,9 @@ def password_file(cluster: Cluster) -> Path | None:
     return None if cluster.sql.password else cluster.sql.password_file or USUAL_PASSWORD_FILE
 
 
-def choose_access(run: Run, answers: Answers, draft: Draft, servers: Sequence[Member]) -> Access:
+def choose_access(run: Run, answers: Answers, draft: Draft, discovery: Discovery) -> Access:
     """Read or generate the secrets, and find those that they replace. Raises SetupError."""
+    servers = discovery.servers
     cluster = with_found(draft.cluster, servers)
     files = password_file(cluster), cluster.replication.password_file
     ecdsa = any(member.host.refuses_ed25519 for member in servers)
@@ -65,7 +66,8 @@ def choose_access(run: Run, answers: Answers, draft: Draft, servers: Sequence[Me
     daemon = OwnDaemon(run.daemon, run.local, stored_in, draft.name, cluster, is_running)
     hosts = in_parallel(installed_on, servers)
     roles = _roles_to_change(run.options, answers, daemon, hosts, secrets)
-    rotation = plan_rotation(daemon, hosts, run.record, secrets, roles)
+    to_add = [configured_name(host, cluster) for host in discovery.newcomers]
+    rotation = plan_rotation(daemon, hosts, run.record, secrets, roles, to_add=to_add)
     hosts = without_keys(hosts, rotation.revocations)
     return Access(secrets, rotation, _replacement(run.dialogue, daemon, hosts, secrets, roles))
 

@@ -54,7 +54,7 @@ def make_choices(run: Run, discovery: Discovery) -> Choices:
     answers = gather_answers(run, discovery)
     draft = draft_configuration(run, discovery, answers)
     draft = with_requested_keeper(options, dialogue, draft, servers, run.local)
-    access = choose_access(run, answers, draft, servers)
+    access = choose_access(run, answers, draft, discovery)
     safeguards = choose_safeguards(run, answers, draft, servers, access.replacement)
     draft = replace(draft, recovers=should_recover(options, dialogue, draft))
     if offer := accepted_keeper(options, dialogue, draft, safeguards.servers, run.local):

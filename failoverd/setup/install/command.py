@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from failoverd.core.policy import Mode
@@ -68,7 +68,8 @@ def set_up(
     has_added = bool(discovery.newcomers)
     brought_back = bring_nodes_back(run)
     if any(brought_back.values()) and discovery.skipped_nodes:
-        run = begin_run(options, run.dialogue, daemon)
+        # This is still a repair, so the keeper is not offered.
+        run = begin_run(replace(options, keeper=bool(options.keeper)), run.dialogue, daemon)
         discovery, outcome = _set_up_hosts(run, add)
     report_skipped(run, discovery.skipped_nodes)
     if options.to_print:

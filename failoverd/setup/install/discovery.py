@@ -225,7 +225,11 @@ def _hosts_to_add(
         if not (node := configured_name(host, existing.cluster))
         or "add" in unfinished.of(node)
         or (host in empty and not run.record.on_host_of(node))
-        or (host in serverless and node in absent and is_replaced_by_empty_host(host, absent[node]))
+        or (
+            host in serverless
+            and node in absent
+            and is_replaced_by_empty_host(run, host, absent[node])
+        )
     ]
 
 

@@ -66,9 +66,13 @@ def with_requested_keeper(
     return draft.with_keeper(offer)
 
 
-def _offers_keeper(options: Options, dialogue: Dialogue, draft: Draft) -> bool:
+def _offers_keeper(
+    options: Options, dialogue: Dialogue, draft: Draft, servers: Sequence[Member]
+) -> bool:
     is_pair = len(draft.cluster.nodes) + len(draft.unconfigured) == 2
-    is_repair = draft.exists and options.start_gate and not dialogue.asks
+    has_gates = any(member.host.has_start_gate for member in servers)
+    repairs_gates = options.start_gate and (has_gates or not dialogue.asks)
+    is_repair = draft.exists and (repairs_gates or len(servers) < len(draft.cluster.nodes))
     return is_pair and draft.cluster.keeper is None and options.keeper is None and not is_repair
 
 
@@ -76,7 +80,7 @@ def accepted_keeper(
     options: Options, dialogue: Dialogue, draft: Draft, servers: Sequence[Member], local: Shell
 ) -> keeper.Offer | None:
     """Offer the keeper to a cluster of two nodes, and return the offer if the operator accepts."""
-    if not _offers_keeper(options, dialogue, draft):
+    if not _offers_keeper(options, dialogue, draft, servers):
         return None
     try:
         offer = keeper.offer_keeper(draft.text, draft.name, servers, local)

@@ -16,7 +16,7 @@ from __future__ import annotations
 import contextlib
 import re
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -137,8 +137,13 @@ def plan_rotation(
     record: Record,
     secrets: Secrets,
     roles: Sequence[str],
+    *,
+    to_add: Collection[str] = (),
 ) -> Rotation:
-    """Return the rotation in which these roles get new passwords. The primary's host is first."""
+    """Return the rotation in which these roles get new passwords. The primary's host is first.
+
+    The nodes `to_add` get the new secrets when this run adds them.
+    """
     members = [host.member for host in hosts]
     keys = [key for host in hosts for key in earlier_keys(daemon, host, record, secrets)]
     # A daemon that does not answer here could not be asked whether it still needs the key.
@@ -147,7 +152,7 @@ def plan_rotation(
     is_rotating = bool(keys or roles)
     is_outdated = is_rotating or any(map(daemon.still_on_earlier, daemon.files))
     has_new_password = daemon.cluster.replication.user in roles
-    names = {member.name for member in members}
+    names = {*to_add, *(member.name for member in members)}
     return Rotation(
         daemon,
         record,

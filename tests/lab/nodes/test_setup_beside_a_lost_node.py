@@ -45,6 +45,23 @@ def test_advice_of_status_makes_the_new_host_a_standby(lab, lost, survivor):
     cluster.assert_nothing_lost()
 
 
+def test_setup_moves_aside_a_stopped_default_cluster_on_the_new_host(lab):
+    cluster = InstalledCluster.build(lab)
+    old = cluster.standbys[0]
+    cluster.power_off(old)
+    new = replace_with_empty_host(cluster, old)
+    new.run(["sh", "-c", "pg_createcluster 15 main -- -N >/dev/null 2>&1 </dev/null"])
+    cluster.wait_until(lambda: cluster.status()["nodes"][new.name]["changed"], RECOVERY_S, "seen")
+
+    (command,) = commands(cluster)
+    status, output = paste(cluster.monitor, command, 300)
+
+    assert status == 0, output
+    assert "Move the default cluster" in output
+    assert "keeper" not in output
+    cluster.wait_until_protected()
+
+
 def forget_the_replication_password(lab):
     """Replace the password's file, and reboot failoverd's host before setup has applied it."""
     cluster = InstalledCluster.build(lab, keeper=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -12,7 +13,8 @@ from failoverd.core.facts.values import Epoch
 from failoverd.core.policy import RejoinChoice
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.observability.status_document import status_document
-from failoverd.setup.install.absent_nodes import bring_nodes_back
+from failoverd.setup.hosts.shell import Shell
+from failoverd.setup.install.absent_nodes import bring_nodes_back, is_replaced_by_empty_host
 from tests.support.builders import PAIR, PG2, dead, healthy, held_down, watching
 
 READY = replace(PAIR, can_rejoin=True, rejoin_delay_s=60.0)
@@ -52,3 +54,22 @@ def test_automatic_rejoin_is_awaited_and_not_hastened():
 def test_former_primary_is_rewound_only_after_a_yes(answer, events):
     daemon = fenced(replace(READY, rejoin=RejoinChoice.MANUAL))
     assert events_of_setup(daemon, answer=answer) == events
+
+
+@pytest.mark.parametrize(
+    ("control", "is_replaced"),
+    [(struct.pack("=Q", 2), True), (struct.pack("=Q", 1), False), (b"", False)],
+    ids=["another cluster", "this cluster", "damaged"],
+)
+def test_host_with_stopped_data_is_new_only_if_that_is_another_clusters(
+    tmp_path, control, is_replaced
+):
+    (tmp_path / "PG_VERSION").touch()
+    (tmp_path / "global").mkdir()
+    (tmp_path / "global/pg_control").write_bytes(control)
+    link = SimpleNamespace(status=lambda: {"system_identifier": "1"})
+    run = SimpleNamespace(daemon=link, existing=True, imported=())
+    machine = SimpleNamespace(user="root", run=Shell("").run)
+    host = SimpleNamespace(watched="", servers=(), machine=machine)
+    node = {"installation": {"data_dir": str(tmp_path)}, "changed": {}}
+    assert is_replaced_by_empty_host(run, host, node) == is_replaced

@@ -67,11 +67,13 @@ def listening():
 def decide(tmp_path, listening, monkeypatch):
     """Provide a function that returns the draft after setup's decisions about the keeper."""
 
-    def decide(text=PAIR, typed="", sql=(), *, exists=True, is_asked_before=False, **flags):
+    def decide(
+        text=PAIR, typed="", sql=(), *, exists=True, is_asked_before=False, found=list, **flags
+    ):
         monkeypatch.setattr("sys.stdin", Terminal(typed))
         text, file = f"daemon: {{state_dir: {tmp_path}/state}}\n{text}", tmp_path / "config.yaml"
         file.write_text(text)
-        options, servers = Options((), file, **flags), listening(*sql)
+        options, servers = Options((), file, **flags), found(listening(*sql))
         dialogue = Dialogue(options, print)
         if is_asked_before:  # The input ends at that question, and a terminal says so only once.
             monkeypatch.setattr("sys.stdin", Terminal(""))
@@ -83,6 +85,10 @@ def decide(tmp_path, listening, monkeypatch):
         return draft.with_keeper(offer) if offer else draft
 
     return decide
+
+
+def with_gates(servers):
+    return [replace(s, host=replace(s.host, has_start_gate=True)) for s in servers]
 
 
 @pytest.mark.parametrize(
@@ -98,6 +104,8 @@ def decide(tmp_path, listening, monkeypatch):
         (PAIR, {"is_asked_before": True}, "y\n", True, False),
         (PAIR, {"start_gate": True}, "y\n", True, True),
         (PAIR, {"start_gate": True, "yes": True}, "y\n", False, False),
+        (PAIR, {"start_gate": True, "found": with_gates}, "y\n", False, False),
+        (PAIR, {"found": lambda servers: servers[:1]}, "y\n", False, False),
         (THREE, {}, "y\n", False, False),
         (THREE, {"keeper": True}, "", True, True),
         (WITH_KEEPER, {"keeper": True}, "y\n", False, False),

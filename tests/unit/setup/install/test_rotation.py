@@ -68,6 +68,13 @@ def test_only_a_recorded_key_is_revoked_even_after_the_new_one_was_recorded(tmp_
     assert "pg2 keeps the earlier secrets" in "".join(rotation.notice)
 
 
+def test_node_that_is_about_to_be_added_is_not_said_to_keep_the_earlier_secrets(tmp_path):
+    hosts, record = [with_keys(pair()[0], KEY)], Record(Shell(""), str(tmp_path))
+    daemon = own_daemon(tmp_path)
+    rotation = plan_rotation(daemon, hosts, record, SECRETS, [REPLICATION], to_add=["pg2"])
+    assert not list(rotation.notice)
+
+
 def test_new_key_and_watcher_come_before_the_roles_and_revocation_comes_last(tmp_path):
     members, record = pair(), Record(Shell(""), str(tmp_path))
     record.add_all([(steps.authorized_key(m, EARLIER_KEY), m.name) for m in members])
