@@ -761,6 +761,15 @@ def test_missing_data_directory_is_not_a_failure_of_ssh():
     assert [check.name for check in problems] == ["sql"]
 
 
+@pytest.mark.parametrize("code", ["", "no_data_dir"])
+@pytest.mark.parametrize("is_copied", [False, True])
+def test_incomplete_data_directory_of_a_node_being_copied_is_no_wrong_path(is_copied, code):
+    survey = no_host(PG2, Outcome.REJECTED, "no data directory at /d", code)(healthy())
+    survey = replace(survey, rebuilding=frozenset([PG2] if is_copied else []))
+    (check,) = (check for check in checks_of(survey, "ssh_login") if check.node == PG2)
+    assert (check.verdict in (FAIL, WARN)) is not is_copied
+
+
 @pytest.mark.parametrize(
     ("fault", "name"),
     [

@@ -19,6 +19,7 @@ from failoverd.core.state.events import (
     Replied,
 )
 from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.core.state.rebuild import RebuildRequest
 from failoverd.core.state.results import DivergenceMeasured, Fenced
 from failoverd.core.state.states import Blocked, BlockReason, Paused, Watching
 from tests.support.builders import (
@@ -266,6 +267,16 @@ def test_rejoining_node_is_not_measured_on_its_new_timeline():
     for follows in (cut_off(timeline=2), streaming(timeline=2, upstream=HOSTS[PG2])):
         daemon.sees(follows, NEW)
         assert [asked.timeline for asked in counts(daemon)] in ([], [1])
+
+
+@pytest.mark.parametrize("begun", [False, True])
+def test_rebuilt_node_is_measured_only_before_its_copy_has_begun(begun):
+    """Its directory may then hold an older backup, whose timeline looks diverged."""
+    daemon = isolated()
+    job = NodeJob(Job.REJOINING, daemon.machine.epoch, begun=begun, rebuild=RebuildRequest(1))
+    daemon.machine = daemon.machine.with_job(PG1, job)
+    daemon.sees(dead(guard=Guard.OURS), NEW)
+    assert bool(counts(daemon)) is not begun
 
 
 def test_count_is_refreshed_while_the_stale_primary_writes():
