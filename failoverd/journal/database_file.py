@@ -317,4 +317,19 @@ def older_file(path: Path, *, immutable: bool = True) -> Iterator[History]:
     except sqlite3.Error as error:
         raise corrupt(path, str(error)) from error
     with contextlib.closing(db):
+        if not immutable:
+            _require_readable(db, path)
         yield History(path, db)
+
+
+def _require_readable(db: sqlite3.Connection, path: Path) -> None:
+    """Raise JournalFailed if SQLite cannot begin to read, as when its -shm file cannot grow."""
+    try:
+        db.execute("PRAGMA user_version").fetchone()
+    except sqlite3.Error as error:
+        if is_corrupt(error):
+            raise corrupt(path, str(error)) from error
+        raise JournalFailed(
+            f"{path} cannot be read: {error}. If its disk is full, free some space or start the"
+            " daemon: systemctl start failoverd"
+        ) from error

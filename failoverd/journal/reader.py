@@ -76,6 +76,6 @@ class JournalReader:
 
 @contextlib.contextmanager
 def read_only(directory: Path) -> Generator[JournalReader]:
-    """Open the journal without locking the state directory. Raises JournalCorrupt."""
+    """Open the journal without locking the state directory. Raises JournalError."""
     with database_file.older_file(directory / FILE_NAME, immutable=False) as history:
         yield JournalReader(history)

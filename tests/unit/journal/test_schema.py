@@ -274,6 +274,23 @@ try:
 except JournalFailed as error:
     print(error)
 """
+READ_WHEN_FULL = """
+import contextlib, sys
+from pathlib import Path
+from failoverd.journal.errors import JournalError
+from failoverd.journal.reader import read_only
+from failoverd.journal.store import Journal
+state = Path(sys.argv[1]) / "state"
+Journal(state).close()
+(state / "journal.sqlite3-shm").unlink(missing_ok=True)
+with contextlib.suppress(OSError):
+    (state.parent / "ballast").write_bytes(bytes(4 << 20))
+try:
+    with read_only(state) as journal:
+        journal.incidents("main")
+except JournalError as error:
+    print(error)
+"""
 
 
 def test_append_fails_on_full_disk_and_succeeds_once_space_is_freed(tmp_path):
@@ -283,6 +300,12 @@ def test_append_fails_on_full_disk_and_succeeds_once_space_is_freed(tmp_path):
     assert "refused after" in output
     assert "journal.sqlite3: database or disk is full" in output
     assert output.endswith("goes on\n")
+
+
+def test_journal_that_a_full_disk_keeps_from_being_read_is_not_called_corrupt(tmp_path):
+    output = in_a_file_system('mount -t tmpfs -o size=2m tmpfs "$2"', READ_WHEN_FULL, tmp_path)
+    assert "cannot be read" in output
+    assert "aside" not in output
 
 
 def test_read_only_state_directory_is_reported_at_startup(tmp_path):
