@@ -6,7 +6,7 @@ import base64
 import contextlib
 import hashlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import yaml
@@ -282,6 +282,9 @@ def with_recorded_rules(step: Step, recorded: Mapping[str, Mapping[str, str]]) -
     if step.kind is not Kind.ACCESS_RULES:
         return step
     earlier = recorded.get(step.arguments["from"], {}).get("rules", "")
+    if set(step.arguments["rules"].splitlines()) <= set(earlier.splitlines()):
+        # Keep their order too, because a reordered block would count as a change.
+        step = replace(step, arguments={**step.arguments, "rules": ""})
     return steps.with_rules(step, earlier.splitlines())
 
 
