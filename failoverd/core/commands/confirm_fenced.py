@@ -20,6 +20,7 @@ from failoverd.core.commands.failover import (
     taken_over_incident,
 )
 from failoverd.core.commands.refusals import IN_PROGRESS, refuse_action, refuse_despite_pause
+from failoverd.core.commands.suggestion import suggesting
 from failoverd.core.diagnosis.calibration import calibrated_host
 from failoverd.core.diagnosis.diagnosis import Diagnosis, describe, diagnose
 from failoverd.core.facts.cluster import ControlState
@@ -171,7 +172,8 @@ def _refuse_for_node(
     if is_unfenced_former_primary(machine, node, policy):
         report = machine.view.report(node)
         if report.heard or report.host.look.ok:
-            return f"{node} or its host responds. To stop it: failoverd fence {node}"
+            fence = events.OperatorFences("", node)
+            return suggesting(f"{node} or its host responds", "To stop it", fence)
         return None
     if refusal := _why_not_to_confirm_now(machine, policy):
         return refusal
@@ -216,7 +218,8 @@ def _why_primary_may_run(machine: Machine, policy: Policy) -> str:
         )
     can_verify = calibrated_host(machine.memory, report) is not None
     if can_verify and not (machine.in_procedure or machine.is_held):
-        return f"failoverd can stop {report.name} itself. To replace it: failoverd failover"
+        failover = events.OperatorFailover(events.Trigger.COMMAND, "")
+        return suggesting(f"failoverd can stop {report.name} itself", "To replace it", failover)
     facts = report.host.facts if report.host_of_now else None
     if facts and facts.processes and facts.control_state is ControlState.IN_PRODUCTION:
         return f"the host of {report.name} shows that its PostgreSQL processes are still running"

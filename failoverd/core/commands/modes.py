@@ -16,6 +16,7 @@ from failoverd.core.commands.refusals import (
     refuse_despite_pause,
     refuse_on_node,
 )
+from failoverd.core.commands.suggestion import suggesting
 from failoverd.core.facts.maintenance import Maintenance
 from failoverd.core.facts.sync_guarantee import Relaxation
 from failoverd.core.facts.values import Now
@@ -61,10 +62,9 @@ def refuse_maintenance(
     if command.until is None:
         return None if node in machine.memory.maintenance else f"{node} is not in maintenance"
     if node == machine.memory.primary:
-        return (
-            f"{node} is the primary. Switch over first (failoverd switchover), or omit the node"
-            " name to suspend failover for the whole cluster"
-        )
+        pause = "Omit the node name to suspend failover for the whole cluster"
+        switchover = events.OperatorSwitchover("")
+        return suggesting(f"{node} is the primary", f"{pause}, or switch over", switchover, pause)
     if isinstance(machine.state, Settling) or machine.in_procedure:
         return IN_PROGRESS
     return None

@@ -38,6 +38,7 @@ from failoverd.core.commands.roles import (
     refuse_fence,
     refuse_unfence,
 )
+from failoverd.core.commands.suggestion import Suggestion
 from failoverd.core.commands.switchover import apply_cancel, apply_switchover, refuse_cancel
 from failoverd.core.facts.values import Now
 from failoverd.core.failover.presumed_primary import with_presumed_primary
@@ -62,6 +63,13 @@ from failoverd.core.state.states import (
 
 def command_refusal(machine: Machine, command: events.Command, policy: Policy) -> str | None:
     """Return why a command is refused and what to do instead, or None if it is accepted."""
+    refusal = _unchecked_refusal(machine, command, policy)
+    if isinstance(refusal, Suggestion) and _unchecked_refusal(machine, refusal.command, policy):
+        return refusal.without_command
+    return None if refusal is None else str(refusal)
+
+
+def _unchecked_refusal(machine: Machine, command: events.Command, policy: Policy) -> str | None:
     refuse, _ = COMMANDS[type(command)]
     return refuse(_as_commanded(machine, command, policy), command, policy)
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.commands.stopping_standby import how_to_avoid_waiting
+from failoverd.core.commands.suggestion import suggesting
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
 from failoverd.core.facts.cluster import NodeReport
 from failoverd.core.facts.sync_guarantee import NAMED, parse_setting
@@ -21,7 +22,7 @@ from failoverd.core.state.epochs import with_epoch
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.rebuild import RebuildRequest, RebuildResult
-from failoverd.text import listed, shell_word
+from failoverd.text import listed
 
 
 def why_not_to_rebuild(
@@ -47,12 +48,14 @@ def why_not_to_rebuild(
             " move its data directory away first"
         )
     if report.writable:
-        return f"{node} accepts writes. Stop it first: failoverd fence {shell_word(node)}"
+        return suggesting(
+            f"{node} accepts writes", "Stop it first", events.OperatorFences("", node)
+        )
     if machine.writers != [machine.memory.primary]:
         return "there is no single writable primary to copy. For details: failoverd status"
     if job is not None and job.rebuild is not None:
-        cancel = f"failoverd rebuild {shell_word(node)} --cancel"
-        return f"{node} is already being rebuilt. To stop that: {cancel}"
+        cancel = events.OperatorRebuilds("", node, cancel=True)
+        return suggesting(f"{node} is already being rebuilt", "To stop that", cancel)
     if job is not None and job.job in (Job.OWED_FENCE, Job.OWED_GUARD) and report.host.look.ok:
         return f"{node} is being stopped. Try again in a few seconds"
     if command.in_place and needs_full_copy(machine, node):
@@ -70,9 +73,11 @@ def missing_data_text(report: NodeReport) -> str:
 
     It is never filled automatically, because it may be on a volume that is not mounted.
     """
-    return (
+    return suggesting(
         f"{report.name} has {report.host.look.detail}. Mount it, or start the server if it was"
-        f" moved. If the data is lost: failoverd rebuild {shell_word(report.name)}"
+        " moved",
+        "If the data is lost",
+        events.OperatorRebuilds("", report.name),
     )
 
 

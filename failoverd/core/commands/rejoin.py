@@ -9,9 +9,10 @@ from failoverd.core.commands.applied import Applied
 from failoverd.core.commands.rebuild import missing_data_text, request_rebuild, why_not_to_rebuild
 from failoverd.core.commands.refusals import refuse_action, refuse_on_node
 from failoverd.core.commands.roles import with_own_epoch
-from failoverd.core.diagnosis.node_identity import with_installation
+from failoverd.core.commands.suggestion import SEE_STATUS, suggesting
+from failoverd.core.diagnosis.node_identity import changed_identity, with_installation
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
-from failoverd.core.facts.cluster import Outcome
+from failoverd.core.facts.cluster import HOST_KEY, Outcome
 from failoverd.core.facts.values import NodeName, Now
 from failoverd.core.policy import Policy
 from failoverd.core.state import events
@@ -46,7 +47,9 @@ def refuse_rejoin(machine: Machine, command: events.OperatorRejoins, policy: Pol
             " pg_basebackup"
         )
     if report.writable:
-        return f"{node} accepts writes. Stop it first: failoverd fence {node}"
+        return suggesting(
+            f"{node} accepts writes", "Stop it first", events.OperatorFences("", node)
+        )
     if machine.writers and job is not None and job.job is Job.REJOINING:
         return f"{node} is already rejoining ({job.detail or 'just started'})"
     if report.lacks_data_directory:
@@ -55,7 +58,8 @@ def refuse_rejoin(machine: Machine, command: events.OperatorRejoins, policy: Pol
         return _refuse_stand_by(machine, node)
     if job is not None and job.job in (Job.OWED_FENCE, Job.OWED_GUARD):
         return f"{node} must be stopped first, but failoverd has not reached its host yet"
-    if not _is_snapshot(machine) and (refusal := restore.why_history_is_kept(machine, node)):
+    refusal = None if _is_snapshot(machine) else restore.why_history_is_kept(machine, node)
+    if refusal := refusal or _why_host_is_unusable(machine, node):
         return refusal
     receiver = None if server is None else server.receiver
     is_regular = not report.has_our_guard and node not in machine.memory.forked
@@ -64,10 +68,16 @@ def refuse_rejoin(machine: Machine, command: events.OperatorRejoins, policy: Pol
     return None
 
 
+def _why_host_is_unusable(machine: Machine, node: NodeName) -> str | None:
+    """Return a refusal if no copy could begin, because the host's key is not trusted."""
+    change = changed_identity(machine.memory, machine.view.report(node)).get(HOST_KEY)
+    return change and f"{node} cannot be reached: {change}. {SEE_STATUS}"
+
+
 def _refuse_stand_by(machine: Machine, node: NodeName) -> str | None:
     """Return why a node must not be started as a standby while there is no primary to follow."""
     if node in machine.promotion_requested:
-        return f"{node} was asked to promote. For the next step: failoverd status"
+        return f"{node} was asked to promote. {SEE_STATUS}"
     host = machine.view.report(node).host
     # A login that has just been repaired shows only in the next probe.
     if host.look.outcome not in (Outcome.OK, Outcome.MISCONFIGURED):
@@ -89,9 +99,10 @@ def refuse_rebuild(
 ) -> str | None:
     refusal = refuse_on_node(machine, command.node, policy) or refuse_action(machine, policy)
     refusal = refusal or why_not_to_rebuild(machine, command, policy)
-    return refusal or (
-        None if command.cancel else restore.why_history_is_kept(machine, command.node)
-    )
+    if refusal or command.cancel:
+        return refusal
+    node = command.node
+    return restore.why_history_is_kept(machine, node) or _why_host_is_unusable(machine, node)
 
 
 def apply_accept(machine: Machine, command: events.OperatorAccepts, *_: object) -> Applied:

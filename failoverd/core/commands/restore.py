@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import TypeVar
 
 from failoverd.core.commands.applied import Applied
+from failoverd.core.commands.suggestion import SEE_STATUS, suggesting
 from failoverd.core.diagnosis.calibration import same_start
 from failoverd.core.diagnosis.diagnosis import UNKNOWN_PRIMARY, Diagnosis
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
@@ -37,7 +38,7 @@ def why_not_to_hold(machine: Machine, command: events.OperatorHolds, policy: Pol
     if hold is not None and not hold.is_adopted:
         return None if hold.purpose is command.purpose else hold_refusal(hold)
     if others := machine.other_writers:
-        return f"{they(others, 'accepts', 'accept')} writes. For the next step: failoverd status"
+        return f"{they(others, 'accepts', 'accept')} writes. {SEE_STATUS}"
     if machine.rolling_restart is not None and machine.rolling_restart.is_active:
         return "a rolling restart is in progress. To stop it: failoverd restart --cancel"
     for other in sorted(policy.nodes.keys() - {node, *memory.announced_maintenance}):
@@ -74,10 +75,10 @@ def returning_step(hold: PrimaryHold, suffix: str = "") -> str:
 
 
 def hold_refusal(hold: PrimaryHold) -> str:
-    return (
-        f"the {hold.purpose} of {hold.node} is in progress. To finish it:"
-        f" {finishing_command(hold)}. To return to the standbys' data: {returning_step(hold)}"
-    )
+    problem = f"the {hold.purpose} of {hold.node} is in progress"
+    if hold.purpose is HoldPurpose.UPGRADE:
+        return f"{problem}. {SEE_STATUS}"
+    return suggesting(problem, "To finish it", events.OperatorAdopts("", hold.node))
 
 
 def why_not_to_release(machine: Machine) -> str | None:
@@ -98,9 +99,10 @@ def why_history_is_kept(machine: Machine, node: NodeName) -> str | None:
     memory = machine.memory
     if memory.restore is None or not memory.may_have_lost_commits(node):
         return None
-    return (
-        f"{memory.primary} was restored, and {node} may have commits that it lacks. To give them"
-        f" up and copy {node} again: failoverd adopt {shell_word(memory.primary or '')}"
+    return suggesting(
+        f"{memory.primary} was restored, and {node} may have commits that it lacks",
+        f"To give them up and copy {node} again",
+        events.OperatorAdopts("", machine.primary_report.name),
     )
 
 

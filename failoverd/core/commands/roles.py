@@ -15,6 +15,7 @@ from failoverd.core.commands.refusals import (
     refuse_on_node,
     why_role_is_unknown,
 )
+from failoverd.core.commands.suggestion import suggesting
 from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.core.facts.cluster import Guard
 from failoverd.core.facts.evidence import Evidence
@@ -86,8 +87,10 @@ def refuse_adopt(machine: Machine, command: events.OperatorAdopts, policy: Polic
     if server is not None and server.in_recovery and is_new:
         return f"{node} is a standby of another cluster. To use that cluster, adopt its primary"
     if (server is None or server.in_recovery) and not _is_stopped_successor(machine, node):
-        return why_role_is_unknown(machine, node) or (
-            f"{node} is not running as a primary. To promote it: failoverd switchover --to {node}"
+        return why_role_is_unknown(machine, node) or suggesting(
+            f"{node} is not running as a primary",
+            "To promote it",
+            events.OperatorSwitchover("", node),
         )
     if server is not None and is_new and others:
         return (
@@ -118,10 +121,12 @@ def refuse_fence(machine: Machine, command: events.OperatorFences, policy: Polic
     if machine.in_procedure:
         return IN_PROGRESS
     if node == machine.memory.primary:
-        return (
-            f"{node} is the primary. To replace it: failoverd failover. If another node is"
-            " already the correct primary, adopt it first: failoverd adopt NODE"
-        )
+        problem = f"{node} is the primary"
+        if len(others := machine.other_writers) == 1:
+            purpose = f"If {others[0]} is the correct one, adopt it first"
+            return suggesting(problem, purpose, events.OperatorAdopts("", others[0]))
+        failover = events.OperatorFailover(events.Trigger.COMMAND, "")
+        return suggesting(problem, "To replace it", failover)
     report = machine.view.report(node)
     facts = None if report.heard else report.host.facts
     if report.is_standby or (facts and facts.guard is Guard.FOREIGN and not facts.processes):
@@ -137,11 +142,8 @@ def refuse_unfence(
         return refusal
     primary = machine.memory.primary
     if node != primary:
-        return (
-            f"{primary} is the primary, not {node}. To return to {node} anyway, stop {primary}"
-            f" permanently, start {node} manually without its standby.signal, then run:"
-            f" failoverd adopt {node}"
-        )
+        problem, switchover = f"{primary} is the primary", events.OperatorSwitchover("", node)
+        return suggesting(f"{problem}, not {node}", f"To promote {node}", switchover)
     if machine.promotion_requested:
         requested = listed(sorted(machine.promotion_requested))
         return f"the promotion of {requested} was already requested and cannot be canceled"

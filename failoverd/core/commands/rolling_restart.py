@@ -12,11 +12,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from failoverd.core.commands.applied import Applied
+from failoverd.core.commands.refusals import paused_message
 from failoverd.core.commands.stopping_standby import (
     commits_would_hang,
     how_to_avoid_waiting,
     why_not_to_stop_yet,
 )
+from failoverd.core.commands.suggestion import suggesting
 from failoverd.core.diagnosis.diagnosis import FINE, describe
 from failoverd.core.facts.maintenance import Maintenance
 from failoverd.core.facts.sync_guarantee import parse_setting
@@ -26,6 +28,7 @@ from failoverd.core.failover.sync_setting import would_wait_without
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state.epochs import with_epoch
 from failoverd.core.state.events import (
+    OperatorCancels,
     OperatorCancelsRestart,
     OperatorReportsProgram,
     OperatorRestarts,
@@ -137,12 +140,12 @@ def _why_cluster_not_ready(machine: Machine, request: RestartRequest, policy: Po
             " To stop it: failoverd restart --cancel"
         )
     if machine.paused_by is not None:
-        return f"failoverd is paused by {machine.paused_by}. To resume: failoverd resume"
+        return paused_message(machine, policy)
     if mode_of(machine, policy) is Mode.OBSERVE:
         cause = machine.other_managers_text or "failover.mode is observe"
         return f"{cause}, so failoverd only monitors"
     if machine.scheduled is not None:
-        return "a switchover or drill is pending. To cancel it: failoverd switchover --cancel"
+        return suggesting("a switchover or drill is pending", "To cancel it", OperatorCancels(""))
     if primary is None or machine.diagnosis is None:
         return "the primary is not known yet"
     if machine.diagnosis not in FINE:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.commands.applied import Applied
+from failoverd.core.commands.suggestion import suggesting
 from failoverd.core.facts.values import Now, WallTime
 from failoverd.core.failover.switchover import is_preparing, start_switchover
 from failoverd.core.policy import Policy
@@ -17,7 +18,10 @@ def refuse_cancel(machine: Machine, *_: object) -> str | None:
     if (plan := machine.scheduled) is not None:
         has_begun = plan.home is None and is_preparing(machine.state)
         return "the switchover has already begun" if has_begun else None
-    return "no switchover is scheduled. To abort a failover in progress: failoverd unfence NODE"
+    problem, primary = "no switchover is scheduled", machine.memory.primary
+    if primary is None or not machine.in_procedure:
+        return problem
+    return suggesting(problem, "To abort the failover", events.OperatorUnfences("", primary), "")
 
 
 def apply_switchover(

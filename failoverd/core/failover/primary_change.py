@@ -148,10 +148,7 @@ def _slot_for_keeper(machine: Machine) -> tuple[Slot, ...]:
 def why_down(machine: Machine, node: NodeName) -> str:
     if machine.incident is None or node not in machine.incident.given_up:
         return ""
-    return (
-        f"{node} was stopped because its promotion failed. Check its server log for the cause. To"
-        f" bring it back: failoverd rejoin {node}"
-    )
+    return f"{node} was stopped because its promotion failed. Check its server log for the cause."
 
 
 def after_foreign_promotion(machine: Machine) -> Machine:

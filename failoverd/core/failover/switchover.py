@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+from failoverd.core.commands.suggestion import suggesting
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis, describe, diagnose
 from failoverd.core.diagnosis.replay import backlog_bytes
 from failoverd.core.diagnosis.streaming import streams_directly
@@ -30,7 +31,14 @@ from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state import states
 from failoverd.core.state.effects import Checkpoint, CloseTarget
-from failoverd.core.state.events import Event, Observed, OperatorSwitchover, Replied, Trigger
+from failoverd.core.state.events import (
+    Event,
+    Observed,
+    OperatorCancels,
+    OperatorSwitchover,
+    Replied,
+    Trigger,
+)
 from failoverd.core.state.jobs import after_closing
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import STALE_EPOCH, Checkpointed, EffectFailed
@@ -192,7 +200,7 @@ def refuse_switchover(machine: Machine, command: OperatorSwitchover, policy: Pol
         conflict = (
             "a drill is already in progress" if drill else "a switchover is already scheduled"
         )
-        return f"{conflict}. To cancel it: failoverd switchover --cancel"
+        return suggesting(conflict, "To cancel it", OperatorCancels(""))
     if command.site and (refusal := no_such_site(command.site, policy)):
         return refusal
     if command.site and command.site == policy.site_of(primary := machine.memory.primary):

@@ -6,12 +6,19 @@ from dataclasses import replace
 
 import pytest
 
+from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import HOST_KEY, ControlState, Guard, HostReport, Look, Outcome
 from failoverd.core.facts.values import Epoch, WallTime
 from failoverd.core.policy import RejoinChoice
 from failoverd.core.readiness.fixes import as_root, here
 from failoverd.core.reporting.way_back import refused_commands
-from failoverd.core.state.events import Observed, OperatorMaintains, OperatorPause
+from failoverd.core.state.events import (
+    Observed,
+    OperatorMaintains,
+    OperatorPause,
+    OperatorRebuilds,
+    OperatorRejoins,
+)
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.states import Fencing, Watching
 from failoverd.observability.status_document import status_document
@@ -101,6 +108,13 @@ def test_standby_that_keeps_failing_to_follow_gets_a_step():
 def test_no_command_is_advised_for_a_lost_host():
     machine = watching(READY).sees(healthy(), gone()).machine
     assert {"failoverd rejoin pg2", "failoverd rebuild pg2"} <= refused_commands(machine, READY)
+
+
+@pytest.mark.parametrize("command", [OperatorRejoins("ann", PG2), OperatorRebuilds("ann", PG2)])
+def test_copy_to_a_host_with_an_untrusted_key_is_refused(command):
+    daemon = watching(READY).sees(healthy(), with_other_host_key)
+    assert "host key has changed" in command_refusal(daemon.machine, command, READY)
+    assert command_refusal(daemon.sees(healthy(), STOPPED).machine, command, READY) is None
 
 
 def test_only_a_failoverd_command_gets_the_cluster_option():

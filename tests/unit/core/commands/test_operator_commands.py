@@ -314,7 +314,7 @@ def test_configured_mode_applies_once_other_manager_is_gone():
 def test_split_brain_is_resolved_by_adopt_and_fence():
     daemon = split()
     assert isinstance(daemon.state, Blocked)
-    assert "failoverd adopt NODE" in (why_not(daemon, OperatorFences("me", PG1)) or "")
+    assert "failoverd adopt pg2" in (why_not(daemon, OperatorFences("me", PG1)) or "")
     daemon.told(OperatorAdopts("me", PG2))
     assert (daemon.machine.memory.primary, daemon.machine.memory.timeline) == (PG2, Timeline(2))
     daemon.sees(healthy(), healthy(timeline=2))
@@ -371,7 +371,7 @@ def test_node_powered_off_by_manual_fence_is_guarded_on_first_contact():
         (OperatorAdopts("me", PG1), "pg1 is already the primary"),
         (OperatorAdopts("me", PG2), "pg2 is not running as a primary"),
         (OperatorUnfences("me", PG1), "failoverd has not fenced pg1"),
-        (OperatorUnfences("me", PG2), "pg1 is the primary, not pg2. To return to pg2"),
+        (OperatorUnfences("me", PG2), "pg1 is the primary, not pg2. For the next step"),
     ],
 )
 def test_inapplicable_command_is_refused_with_reason(command, expected):

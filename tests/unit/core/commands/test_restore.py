@@ -125,10 +125,10 @@ def test_hold_survives_a_restart_and_neither_expires_nor_yields_to_a_signal():
 
 def test_hold_is_cancelled_only_while_the_primary_runs_with_its_old_data():
     resume = events.OperatorResume("ann")
-    for primary in (STOPPED, restored()):
-        assert "failoverd adopt pg1" in refusal(held().sees(primary, cut_off()), resume)
+    for primary, step in ((STOPPED, "failoverd status"), (restored(), "failoverd adopt pg1")):
+        assert refusal(held().sees(primary, cut_off()), resume).endswith(step)
     assert "failoverd maintenance off" in details(held())
-    assert "failoverd failover" in refusal(held(), replace(ADOPT, node=PG2))
+    assert "is in progress" in refusal(held(), replace(ADOPT, node=PG2))
     daemon = held().sees(healthy(), cut_off()).told(resume)
     assert "pg2 is not streaming yet" in pending_resume(daemon.machine, daemon.now, daemon.policy)
     assert {type(effect) for effect in daemon.asks} == {effects.Thaw, effects.Redirect}
@@ -178,7 +178,7 @@ def test_upgrade_detaches_the_standby_once_the_primary_stops_and_adopts_the_new_
     assert (daemon.machine.hold.phase, daemon.asks) == (HoldPhase.READY, ())
     daemon.sees(STOPPED, cut_off()).froze({PG2: HERE}).sees(upgraded, cut_off())
     assert "not off" in refusal(daemon, events.OperatorVouches("ann", PG1, "it is off"))
-    assert "failoverd setup" in refusal(daemon, ADOPT)
+    assert "upgrade of pg1 is in progress" in refusal(daemon, ADOPT)
     assert "as expected in an upgrade" in primary_message(daemon.machine)
     polls(daemon.told(replace(ADOPT, accepts_identity=True)), upgraded, cut_off())
     assert daemon.machine.kept_out(PG2)

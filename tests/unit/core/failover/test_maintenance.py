@@ -134,7 +134,7 @@ def test_maintenance_is_refused_for_primary_and_during_failover():
     def refused(node, at=until):
         return command_refusal(daemon.machine, OperatorMaintains("ann", node, at), TRIO) or ""
 
-    assert "failoverd switchover" in refused(PG1)
+    assert "Omit the node name" in refused(PG1)
     assert "there is no node" in refused("pg9")
     assert "not in maintenance" in refused(PG2, None)
     crashes(daemon, cut_off(), cut_off())
