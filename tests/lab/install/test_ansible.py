@@ -197,6 +197,7 @@ def test_role_manages_a_cluster_through_its_life(lab):
 
 def repair_drift(cluster, control):
     parameters = {"work_mem": "12MB", "log_lock_waits": True, "log_line_prefix": "%m [%p] "}
+    parameters["search_path"] = ["app", "public"]
     control.variables["failoverd_postgres_parameters"] = parameters
     predict_and_apply_parameters(control)
     standby = cluster.standbys[0]
@@ -204,6 +205,7 @@ def repair_drift(cluster, control):
     predict_and_apply_parameters(control)
     for server in cluster.servers:
         assert server.sql("show work_mem; show log_lock_waits").split() == ["12MB", "on"]
+        assert server.sql("show search_path") == "app, public"
     assert_converged(control)
 
 

@@ -61,7 +61,7 @@ argument_specs:
       failoverd_postgres_parameters:
         description:
           - PostgreSQL's parameters, which C(failoverd set) gives these values on every node. A null
-            value resets one. The role restarts no server.
+            value resets one, and a list is joined with commas. The role restarts no server.
         type: dict
         default: {}
       failoverd_health_port:
