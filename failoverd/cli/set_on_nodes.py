@@ -94,7 +94,7 @@ def _settled_status(obj: Context) -> tuple[Status, str]:
 def _why_away(node: NodeStatus) -> str:
     if node["job"] == Job.REJOINING:
         return "it is rejoining"
-    return "" if node["up"] or node["host"] == "ok" else "its host does not respond"
+    return "" if node["up"] or node["host"] == "ok" else "failoverd cannot use its host"
 
 
 def _servers(

@@ -196,6 +196,8 @@ def history_row(incident: IncidentSummary) -> tuple[str, ...]:
     new = incident["new_primary"]
     old = incident["old_primary"] or ("the old primary" if new else "the primary")
     ended = _ENDED.get(str(incident["outcome"]), str(incident["outcome"]))
+    if incident["outcome"] == "false_alarm" and incident["diagnosis"] == "misconfigured":
+        ended = "{old} could not be monitored"  # Its clients may have been refused as well.
     ended = "blocked: {cause}" if incident.get("blocked") else ended
     if incident["outcome"] == "promoted_by_hand" and new == old:
         ended = _restore_text(incident)

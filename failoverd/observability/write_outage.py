@@ -132,7 +132,7 @@ class WriteWatch:
         if since is None and _turns_sessions_away(machine):
             return WriteOutage(unseen_s, _lasting(_TURNED_AWAY, unseen_s), is_overdue, excuse)
         if since is None and (witness := _witness(machine, policy)):
-            alive = f"{witness} still hears from {machine.memory.primary}."
+            alive = f"{witness} can still reach {machine.memory.primary}."
             sentence = f"{alive} {_lasting(_UNVERIFIED, unseen_s)}"
             return WriteOutage(unseen_s, sentence, is_overdue, excuse, witness)
         return WriteOutage(unseen_s, _lasting(_UNSEEN, unseen_s), is_overdue, excuse)

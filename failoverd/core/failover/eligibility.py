@@ -41,6 +41,8 @@ def eligible_position(
         return f"is not responding{how}"
     if frozen is None and report.is_shutting_down:
         return "is shutting down"
+    if frozen is None and report.host.look.outcome is Outcome.MISCONFIGURED:
+        return "cannot be promoted, because failoverd has no SSH access to it"
     detached = None if frozen is None else frozen.get(report.name)
     timeline = own_timeline(report, memory, detached)
     unfit = why_ineligible(server, memory) or _why_timeline_unfit(timeline, report, memory)

@@ -12,6 +12,7 @@ from failoverd.core.diagnosis.diagnosis import (
     how_it_stopped,
 )
 from failoverd.core.facts.backoff import Backoff
+from failoverd.core.facts.cluster import SILENT
 from failoverd.core.facts.values import NodeName, Now, in_seconds
 from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.failover.election import Election
@@ -77,8 +78,7 @@ def start_failover(
         down = incident.diagnosis in SEEN_DEAD
         advice = f"restart {primary}; check its log to see why it stopped" if down else ""
         return block(BlockReason.NO_CANDIDATE, election.sentence, now, advice)
-    if _should_await_boot(incident, machine, election.candidate, policy):
-        why = f"nothing could acknowledge the commits of {election.candidate}"
+    if why := _why_await_boot(incident, machine, election.candidate, policy):
         return block(BlockReason.NO_CANDIDATE, why, now)
     mode = stop_mode(incident)
     stopped = how_it_stopped(machine.primary_report, incident.diagnosis, machine.memory)
@@ -88,10 +88,10 @@ def start_failover(
     )
 
 
-def _should_await_boot(
+def _why_await_boot(
     incident: Incident, machine: Machine, successor: NodeName, policy: Policy
-) -> bool:
-    """Return whether a primary whose host is shutting down has no successor that could commit.
+) -> str:
+    """Return why a primary whose host is shutting down has no successor that could commit, or "".
 
     Its own boot then brings the writes back, while a rejoin might not (rule 34g).
     """
@@ -99,8 +99,12 @@ def _should_await_boot(
     is_unasked = incident.is_host_shutdown or incident.trigger is Trigger.AUTOMATIC
     is_leaving = incident.is_host_shutdown or machine.memory.shut_down_primary == primary
     if not (is_unasked and is_leaving):
-        return False
-    return would_wait_without(machine, policy, successor, [primary], at_once=True)
+        return ""
+    if machine.view.report(successor).host.look.outcome in SILENT:
+        return f"the host of {successor} does not respond"
+    if would_wait_without(machine, policy, successor, [primary], at_once=True):
+        return f"nothing could acknowledge the commits of {successor}"
+    return ""
 
 
 def why_nobody_is_promoted(machine: Machine) -> tuple[str, str] | None:

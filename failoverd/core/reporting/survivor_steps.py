@@ -67,7 +67,7 @@ def does_not_restart(machine: Machine, node: NodeName) -> bool:
     return restart is not None and (restart.is_refused or restart.phase is RestartPhase.GAVE_UP)
 
 
-def repair_ssh(plan: StepPlan, node: NodeName) -> StepPlan:
+def repair_ssh(plan: StepPlan, node: NodeName, alternative: str = "") -> StepPlan:
     """Add the step for a host that failoverd cannot probe. A timeout may be only a slow host."""
     look = plan.machine.view.report(node).host.look
     if look.outcome is Outcome.TIMED_OUT:
@@ -76,7 +76,8 @@ def repair_ssh(plan: StepPlan, node: NodeName) -> StepPlan:
         step = NextStep(Action.REPAIR_ACCESS, summary, node)
         return plan.waiting(obstacle) if plan.may_wait else plan.then(obstacle, step)
     summary = f"Repair failoverd's SSH access to {node}. `failoverd check` shows how."
-    step = NextStep(Action.REPAIR_ACCESS, summary, node, detail=error_detail(look.detail))
+    detail = f"{error_detail(look.detail)} {alternative}".strip()
+    step = NextStep(Action.REPAIR_ACCESS, summary, node, detail=detail)
     return plan.then(f"failoverd has no SSH access to {node}", step)
 
 

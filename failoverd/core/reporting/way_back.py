@@ -221,6 +221,10 @@ def _for_server(plan: StepPlan, node: NodeName) -> StepPlan | str | None:
         return None
     if job is not None and job.job is Job.REJOINING:
         return f"{node} is {'being copied' if job.is_rebuilding else 'rejoining'}."
+    if report.lacks_data_directory and job is not None and job.failures and machine.gates:
+        detail = "Otherwise mount or create the parent of its data directory, and repeat the copy."
+        summary = f"If {node} was reinstalled, set it up again."
+        return _command(plan, summary, node, setup_command(machine), detail)
     if report.lacks_data_directory:
         detail = "If it is on a volume that is not mounted, mount that instead."
         return _rebuilt(plan, node, f"If the data of {node} is lost, copy it again.", detail=detail)

@@ -316,7 +316,8 @@ def _repair_access(plan: StepPlan) -> StepPlan | None:
     if report.host.look.outcome is Outcome.MISCONFIGURED and not report.heard:
         # The repair also saves the WAL on that host's disk.
         is_replaced = (takeover := best_takeover(plan)) is not None and not takeover.steps
-        return None if is_replaced else repair_ssh(plan, primary)
+        advice = f"If {primary} was reinstalled, power it off, and run `failoverd status` again."
+        return None if is_replaced else repair_ssh(plan, primary, advice)
     return None
 
 

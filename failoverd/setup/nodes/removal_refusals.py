@@ -20,7 +20,7 @@ def refuse_if_not_removable(status: Status, name: str) -> None:
             f"\nFinish the failover first: {blocked['command'] or blocked['advice']}"
         )
     if name == status["primary"]:
-        advice = "To make another node the primary first: failoverd switchover"
+        advice = "To see whether a standby can take over: failoverd switchover --dry-run"
         if len(status["nodes"]) == 1:
             advice = "To stop monitoring the cluster: failoverd setup --undo"
         raise SetupError(f"refused: {name} is the primary. {advice}")

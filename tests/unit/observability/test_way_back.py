@@ -7,7 +7,14 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.commands.operator_commands import command_refusal
-from failoverd.core.facts.cluster import HOST_KEY, ControlState, Guard, HostReport, Look, Outcome
+from failoverd.core.facts.cluster import (
+    HOST_KEY,
+    ControlState,
+    Guard,
+    HostReport,
+    Look,
+    Outcome,
+)
 from failoverd.core.facts.values import Epoch, WallTime
 from failoverd.core.policy import RejoinChoice
 from failoverd.core.readiness.fixes import as_root, here
@@ -20,6 +27,7 @@ from failoverd.core.state.events import (
     OperatorRejoins,
 )
 from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.core.state.recovery import Gate
 from failoverd.core.state.states import Fencing, Watching
 from failoverd.observability.status_document import status_document
 from tests.support.builders import (
@@ -34,6 +42,7 @@ from tests.support.builders import (
     watching,
 )
 from tests.support.strict_pair import StrictPair
+from tests.support.ways_out import without_data
 
 READY = replace(PAIR, can_rejoin=True, rejoin_delay_s=60.0)
 STOPPED = dead(ControlState.SHUT_DOWN_IN_RECOVERY, guard=Guard.FOREIGN)
@@ -45,6 +54,13 @@ def status(daemon, **options):
 
 def steps(daemon, **options):
     return [step["command"] or step["action"] for step in status(daemon, **options)["repair_steps"]]
+
+
+def without_ssh(outcome, node=None):
+    def report(name, at):
+        return replace((node or streaming())(name, at), host=HostReport(Look(outcome, at, at)))
+
+    return report
 
 
 def with_other_host_key(name, at):
@@ -115,6 +131,36 @@ def test_copy_to_a_host_with_an_untrusted_key_is_refused(command):
     daemon = watching(READY).sees(healthy(), with_other_host_key)
     assert "host key has changed" in command_refusal(daemon.machine, command, READY)
     assert command_refusal(daemon.sees(healthy(), STOPPED).machine, command, READY) is None
+
+
+@pytest.mark.parametrize("outcome", [Outcome.MISCONFIGURED, Outcome.TIMED_OUT])
+def test_shutdown_is_not_handed_over_to_a_standby_without_ssh(outcome):
+    daemon = watching(READY).sees(healthy(is_host_shutting_down=True), without_ssh(outcome))
+    assert isinstance(daemon.state, Watching)
+    assert isinstance(daemon.sees(healthy(is_host_shutting_down=True), streaming()).state, Fencing)
+
+
+def test_primary_is_not_fenced_for_a_standby_that_refuses_ssh():
+    daemon = watching(replace(READY, restart=False))
+    for _ in range(5):
+        daemon.sees(dead(), without_ssh(Outcome.MISCONFIGURED, cut_off()))
+        assert not isinstance(daemon.state, Fencing)
+    assert [step["command"] for step in status(daemon)["next_steps"]] == ["failoverd unfence pg1"]
+
+
+def test_reinstalled_primary_has_a_way_out_that_needs_no_login():
+    daemon = watching(READY).told(OperatorPause("ann"))
+    for _ in range(15):
+        daemon.sees(without_ssh(Outcome.MISCONFIGURED, gone()), cut_off())
+    assert "power it off" in status(daemon)["next_steps"][0]["detail"]
+
+
+def test_empty_host_is_set_up_again_once_a_copy_has_failed():
+    daemon = watching(READY).sees(healthy(), without_data)
+    assert steps(daemon) == ["failoverd rebuild pg2"]
+    failed = daemon.machine.with_job(PG2, NodeJob(Job.QUARANTINED, Epoch(0), failures=1))
+    daemon.machine = replace(failed, gates={PG2: Gate(closed=True)})
+    assert steps(daemon) == ["failoverd setup --start-gate"]
 
 
 def test_only_a_failoverd_command_gets_the_cluster_option():

@@ -180,7 +180,7 @@ def test_idle_primary_that_a_standby_hears_is_called_alive():
     status = cluster.status()
     assert pages(cluster)
     assert status["headline"][0].endswith(
-        "pg2 still hears from pg1. Writes have been unverified for 20 s."
+        "pg2 can still reach pg1. Writes have been unverified for 20 s."
     )
     assert status["writes_down_s"] is None
 

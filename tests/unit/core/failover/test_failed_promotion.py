@@ -279,17 +279,16 @@ def test_only_candidate_dying_restarts_old_primary():
         daemon.sees(healthy(), dead(), after=31)
     assert isinstance(daemon.state, Watching)
     assert "was stopped because its promotion failed" in daemon.machine.jobs[PG2].detail
-    assert "failoverd rejoin pg2" in daemon.machine.jobs[PG2].detail
     daemon.sees(healthy(), cut_off(), after=11).answered(Thaw, Thawed(WORDS))
     assert PG2 not in daemon.machine.jobs
 
 
-def test_retired_candidate_gets_rejoin_advice_after_another_is_promoted():
+def test_retired_candidate_is_explained_after_another_is_promoted():
     daemon = asked_in_vain().answered(Retire, Retired(WORDS)).fenced().wakes(0)
     daemon.answered(Salvage, NOTHING).answered(Promote, Promoted(WORDS))
     daemon.answered(Confirm, CONFIRMED)
     assert daemon.machine.memory.primary == PG3
-    assert "failoverd rejoin pg2" in daemon.machine.jobs[PG2].detail
+    assert "its promotion failed" in daemon.machine.jobs[PG2].detail
 
 
 def test_promoted_candidate_that_is_down_must_be_started():
