@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -83,24 +83,39 @@ def _accept_host_key(obj: Context, node: str) -> None:
             "refused: a host key can only be accepted on the daemon's host. Log in there and run:"
             f" failoverd accept {shell_word(node)}"
         )
-    settings, key = _present_host_key(obj, node)
-    obj.confirm(_key_text(node, key))
-    _trust(settings.ssh.host_keys, settings.host, settings.ssh.port, key)
+    from failoverd.cli.rolling_restart_program import ssh_targets
+
+    text, trust = _prepare_trust(obj, node, ssh_targets(obj, None)[node])
+    obj.confirm(text)
+    trust()
 
 
 def offer_host_key(obj: Context, node: str, target: str) -> None:
-    """Ask once whether the daemon, and the operator's own SSH to `target`, may trust a new key."""
+    """Ask on the terminal whether to trust a node's new host key, which `--yes` does not answer."""
+    text, trust = _prepare_trust(obj, node, target)
+    click.echo(text)
+    if click.confirm("Trust it?"):
+        trust()
+        _remaining_changes(obj, node, {HOST_KEY})
+
+
+def _prepare_trust(obj: Context, node: str, target: str) -> tuple[str, Callable[[], None]]:
+    """Return a description of the host's present key, and the function that trusts it.
+
+    That includes the operator's own SSH to `target`, without which `setup` could not log in.
+    """
     from failoverd.setup.hosts.shell import known_hosts_entry
 
     settings, key = _present_host_key(obj, node)
     own = known_hosts_entry(target or settings.host)
-    click.echo(_key_text(node, key))
-    if not click.confirm(f"Trust it{f', also in {own.file}' if own else ''}?"):
-        return
-    _trust(settings.ssh.host_keys, settings.host, settings.ssh.port, key)
-    if own is not None:
-        _trust(own.file, own.host, own.port, key)
-    _remaining_changes(obj, node, {HOST_KEY})
+
+    def trust() -> None:
+        _trust(settings.ssh.host_keys, settings.host, settings.ssh.port, key)
+        if own is not None:
+            _trust(own.file, own.host, own.port, key)
+
+    also = f"\nThe key will also be stored in {own.file}." if own else ""
+    return _key_text(node, key) + also, trust
 
 
 def _present_host_key(obj: Context, node: str) -> tuple[Node, HostKey]:

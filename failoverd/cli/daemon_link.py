@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Any, cast
 
@@ -16,6 +16,7 @@ from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, HTTP_REFUSED
 from failoverd.cli.copy_progress import follow_copy
 from failoverd.cli.rebuild import follow_rebuild, start_rebuild
 from failoverd.cli.waiting import QUIET_S, polls, wait_until
+from failoverd.core.facts.cluster import Outcome
 from failoverd.observability.documents import Readiness, Status
 from failoverd.text import span, visible
 
@@ -145,6 +146,13 @@ class Link:
 
     def offer_host_key(self, node: str, target: str) -> None:
         offer_host_key(self.obj, node, target)
+
+    def await_hosts(self, nodes: Collection[str]) -> None:
+        def unusable(status: Status | None) -> list[str]:
+            known = status["nodes"] if status else {}
+            return [n for n in nodes if n in known and known[n]["host"] == Outcome.MISCONFIGURED]
+
+        wait_until(self.status, unusable, SETTLE_S, every_s=EVERY_S)
 
     def settle(self) -> Status | None:
         """Return the status once the dead-man switch is no longer changing, or after SETTLE_S."""

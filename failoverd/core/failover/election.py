@@ -32,6 +32,7 @@ from failoverd.core.failover.eligibility import (
     eligible_position,
     logins_locked,
     postmaster_suspended,
+    ssh_refused,
     why_ineligible,
 )
 from failoverd.core.failover.guarantee_holders import (
@@ -138,6 +139,9 @@ def _sort_standbys(
         salvaged = curable or is_only_standby or report.name == terms.salvaged
         divergence = terms.divergences.get(report.name)
         locked = logins_locked(report) if trial else None
+        # An operator may just have repaired the login, and trying it costs a down primary nothing.
+        if trial and (terms.wanted is None or view.server(memory.primary) is not None):
+            locked = locked or ssh_refused(report)
         position = (
             suspended
             or locked

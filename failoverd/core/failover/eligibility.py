@@ -41,8 +41,6 @@ def eligible_position(
         return f"is not responding{how}"
     if frozen is None and report.is_shutting_down:
         return "is shutting down"
-    if frozen is None and report.host.look.outcome is Outcome.MISCONFIGURED:
-        return "cannot be promoted, because failoverd has no SSH access to it"
     detached = None if frozen is None else frozen.get(report.name)
     timeline = own_timeline(report, memory, detached)
     unfit = why_ineligible(server, memory) or _why_timeline_unfit(timeline, report, memory)
@@ -82,6 +80,12 @@ def logins_locked(report: NodeReport) -> str | None:
     Such a standby answers on an open session, but a freeze needs a new one.
     """
     return "accepts no new sessions, which wait for a lock" if report.logins_wait else None
+
+
+def ssh_refused(report: NodeReport) -> str | None:
+    """Return a message that rules out a standby that answers but could not be frozen, or None."""
+    is_refused = report.server is not None and report.host.look.outcome is Outcome.MISCONFIGURED
+    return "cannot be promoted, because failoverd has no SSH access to it" if is_refused else None
 
 
 def why_ineligible(server: ServerFacts, memory: Memory) -> str | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol
@@ -68,6 +68,9 @@ class DaemonLink(Protocol):
 
     def offer_host_key(self, node: str, target: str) -> None:
         """Ask whether to trust a node's new host key, for the daemon and for SSH to `target`."""
+
+    def await_hosts(self, nodes: Collection[str]) -> None:
+        """Wait briefly until the daemon can use these hosts."""
 
     def settle(self) -> Status | None: ...
 

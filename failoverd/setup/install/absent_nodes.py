@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
+from itertools import takewhile
 
 from failoverd.core.facts.cluster import HOST_KEY
 from failoverd.core.reporting.next_steps import Action
+from failoverd.core.state.jobs import Job
 from failoverd.observability.documents import NextStepStatus, NodeStatus, Status
 from failoverd.observability.step_lines import step_lines
 from failoverd.setup.hosts.findings import Found
+from failoverd.setup.hosts.shell import SetupError
 from failoverd.setup.install.run import Run
 from failoverd.text import shell_word
 
@@ -61,17 +64,21 @@ def is_replaced_by_empty_host(run: Run, host: Found, node: NodeStatus) -> bool:
     return bool(found and expected) and found != expected
 
 
-def bring_nodes_back(run: Run) -> dict[str, bool]:
+def bring_nodes_back(
+    run: Run, reached: Collection[str] = (), were_rejoining: Collection[str] = ()
+) -> dict[str, bool]:
     """Have the daemon make a standby of each node that is left out. Return each one's success.
 
     A step that sets data aside needs an answer on a terminal. An automatic rejoin is only awaited,
-    because its delay and its comparison of the data protect what only that node has.
+    because its delay and its comparison of the data protect what only that node has. One that had
+    begun before setup is not, because a copy can take hours. Setup has logged in to `reached`.
     """
     results: dict[str, bool] = {}
     if run.options.to_print or (status := _status(run)) is None:
         return results
     if any(node["host"] != "ok" for node in status["nodes"].values()):
         run.daemon.check()  # The daemon may not have tried a login that was just repaired.
+        run.daemon.await_hosts(reached)
     for name in status["nodes"]:
         now = run.daemon.status()
         if now is None or now["paused_by"] is not None or name not in now["nodes"]:
@@ -79,7 +86,7 @@ def bring_nodes_back(run: Run) -> dict[str, bool]:
         verb, sets_data_aside = _command_for(now, name)
         if verb and _is_agreed(run, name, sets_data_aside=sets_data_aside):
             results[name] = run.daemon.bring_back(name, verb)
-        elif not verb and _rejoins_soon(now["nodes"][name]):
+        elif not verb and name not in were_rejoining and _rejoins_soon(now["nodes"][name]):
             results[name] = run.daemon.bring_back(name, None)
     return results
 
@@ -95,7 +102,7 @@ def _command_for(status: Status, name: str) -> tuple[str, bool]:
 
 def _rejoins_soon(node: NodeStatus) -> bool:
     in_s = node["rejoin_in_s"]
-    return in_s is not None and in_s <= AWAITS_REJOIN_S
+    return node["job"] == Job.REJOINING or (in_s is not None and in_s <= AWAITS_REJOIN_S)
 
 
 def _is_agreed(run: Run, name: str, *, sets_data_aside: bool) -> bool:
@@ -113,11 +120,29 @@ def _steps_for(status: Status | None, name: str) -> list[NextStepStatus]:
     return [step for step in steps if step["node"] == name]
 
 
+def _steps_up_to(status: Status | None, name: str) -> list[NextStepStatus]:
+    """Return the node's steps, after those for the whole cluster on which they rely."""
+    own = _steps_for(status, name)
+    steps = status["repair_steps"] if status and own else []
+    earlier = takewhile(lambda step: step not in own, steps)
+    return [*(step for step in earlier if step["node"] is None), *own]
+
+
+def require_primary(run: Run, hosts: Sequence[Found]) -> None:
+    """Raise SetupError with the way out, if a host has no server and the primary is down."""
+    status = None if all(host.servers for host in hosts) else _status(run)
+    if not (status and status.get("next_steps") and status["primary"]):
+        return
+    if not status["nodes"][status["primary"]]["up"]:
+        problem = f"setup can do no more while the primary, {status['primary']}, is down."
+        raise SetupError("\n".join([problem, *step_lines(status["next_steps"])]))
+
+
 def report_skipped(run: Run, reasons: Mapping[str, str]) -> None:
     """Say why these nodes were skipped, and how to go on."""
     status = _status(run) if reasons else None
     for name, why in reasons.items():
-        lines = step_lines(_steps_for(status, name)) or ["To see what it needs: failoverd status"]
+        lines = step_lines(_steps_up_to(status, name)) or ["To see what it needs: failoverd status"]
         if status and HOST_KEY in status["nodes"][name]["changed"]:
             accept = f"failoverd accept {shell_word(name)}"
             lines = [f"If you have replaced it, leave out --yes, or first run: {accept}"]

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from failoverd.core.policy import Mode
+from failoverd.core.state.jobs import Job
 from failoverd.setup.editing.config_edit import load_text
 from failoverd.setup.execution.plan_text import hosts_of
 from failoverd.setup.execution.session import DaemonLink, Session, open_session
@@ -15,6 +16,7 @@ from failoverd.setup.health import balancer_text
 from failoverd.setup.hosts.findings import Found
 from failoverd.setup.hosts.shell import SetupError, logged_in
 from failoverd.setup.install.absent_nodes import (
+    absent_nodes,
     bring_nodes_back,
     offer_new_host_keys,
     report_skipped,
@@ -64,9 +66,10 @@ def set_up(
     if run.existing and _updated_survivors(run):
         return 0
     offer_new_host_keys(run)
+    rejoining = [name for name, node in absent_nodes(run).items() if node["job"] == Job.REJOINING]
     discovery, outcome = _set_up_hosts(run, add)
     has_added = bool(discovery.newcomers)
-    brought_back = bring_nodes_back(run)
+    brought_back = bring_nodes_back(run, discovery.stopped_nodes, rejoining)
     if any(brought_back.values()) and discovery.skipped_nodes:
         # This is still a repair, so the keeper is not offered.
         run = begin_run(replace(options, keeper=bool(options.keeper)), run.dialogue, daemon)

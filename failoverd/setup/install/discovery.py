@@ -32,6 +32,7 @@ from failoverd.setup.hosts.shell import Logins, SetupError
 from failoverd.setup.install.absent_nodes import (
     absent_nodes,
     is_replaced_by_empty_host,
+    require_primary,
 )
 from failoverd.setup.install.dialogue import Dialogue
 from failoverd.setup.install.other_tools import TOOLS, ImportedNode, host_at
@@ -56,6 +57,8 @@ class Discovery:
     """The hosts whose server is down, if setup has therefore only reinstalled safeguards."""
     skipped_nodes: Mapping[str, str] = field(default_factory=dict[str, str])
     """Why each node is left out whose host or server is down."""
+    stopped_nodes: Collection[str] = ()
+    """Those of them to whose hosts setup has logged in."""
 
 
 class _Inspection:
@@ -130,11 +133,8 @@ def discover(run: Run, logins: Logins) -> Discovery:
             return Discovery((), to_add, imported, down)
         reasons = {**inspection.failures, **dict.fromkeys(stopped, "its server is not running.")}
         if not (known := [host for host in known if host not in stopped.values()]):
-            return Discovery((), to_add, imported, (), reasons)
-        chosen = choose_servers(known, options.data_dir, options.port)
-        servers = with_measured_addresses(
-            members(_without_witnesses(run.dialogue, imported, chosen))
-        )
+            return Discovery((), to_add, imported, (), reasons, tuple(stopped))
+        servers = _servers_on(run, known, imported)
         if existing is not None:
             servers = _with_configured_names(servers, existing)
             names = {member.name for member in servers}
@@ -147,9 +147,17 @@ def discover(run: Run, logins: Logins) -> Discovery:
         if unlisted := _ask_for_unlisted_hosts(run, servers, to_add):
             hosts += unlisted
         elif servers[0].is_primary:
-            return Discovery(servers, to_add, imported, (), reasons)
+            return Discovery(servers, to_add, imported, (), reasons, tuple(stopped))
         else:
             raise _missing_primary(servers)
+
+
+def _servers_on(
+    run: Run, hosts: Sequence[Found], imported: Sequence[ImportedNode]
+) -> Sequence[Member]:
+    require_primary(run, hosts)
+    chosen = choose_servers(hosts, run.options.data_dir, run.options.port)
+    return with_measured_addresses(members(_without_witnesses(run.dialogue, imported, chosen)))
 
 
 def _missing_primary(servers: Sequence[Member]) -> SetupError:

@@ -150,7 +150,7 @@ def test_primary_is_not_fenced_for_a_standby_that_refuses_ssh():
 
 def test_reinstalled_primary_has_a_way_out_that_needs_no_login():
     daemon = watching(READY).told(OperatorPause("ann"))
-    for _ in range(15):
+    for _ in range(25):
         daemon.sees(without_ssh(Outcome.MISCONFIGURED, gone()), cut_off())
     assert "power it off" in status(daemon)["next_steps"][0]["detail"]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import struct
 from dataclasses import replace
 from types import SimpleNamespace
@@ -11,11 +12,17 @@ import pytest
 from failoverd.core.facts.cluster import ControlState, Guard
 from failoverd.core.facts.values import Epoch
 from failoverd.core.policy import RejoinChoice
+from failoverd.core.state.events import OperatorPause
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.observability.status_document import status_document
-from failoverd.setup.hosts.shell import Shell
-from failoverd.setup.install.absent_nodes import bring_nodes_back, is_replaced_by_empty_host
-from tests.support.builders import PAIR, PG2, dead, healthy, held_down, watching
+from failoverd.setup.hosts.shell import SetupError, Shell
+from failoverd.setup.install.absent_nodes import (
+    bring_nodes_back,
+    is_replaced_by_empty_host,
+    report_skipped,
+    require_primary,
+)
+from tests.support.builders import PAIR, PG2, cut_off, dead, healthy, held_down, watching
 
 READY = replace(PAIR, can_rejoin=True, rejoin_delay_s=60.0)
 STOPPED = dead(ControlState.SHUT_DOWN_IN_RECOVERY, guard=Guard.FOREIGN)
@@ -27,16 +34,19 @@ def fenced(policy):
     return daemon.sees(healthy(), held_down)
 
 
-def events_of_setup(daemon, *, answer=None):
+def events_of_setup(daemon, *, answer=None, were_rejoining=()):
     """Return the confirmations and requests. Without an answer, there is no terminal."""
     status, events = status_document("main", daemon.machine, daemon.now, daemon.policy), []
-    link = SimpleNamespace(status=lambda: status, check=str)
+    link = SimpleNamespace(status=lambda: status, check=str, await_hosts=str)
     link.bring_back = lambda node, verb: events.append(verb or "await")
     dialogue = SimpleNamespace(asks=answer is not None, ask=lambda *_, **__: answer)
     dialogue.confirm = lambda _: events.append("confirm")
     options = SimpleNamespace(to_print=False)
     bring_nodes_back(
-        SimpleNamespace(daemon=link, dialogue=dialogue, options=options, existing=True, imported=())
+        SimpleNamespace(
+            daemon=link, dialogue=dialogue, options=options, existing=True, imported=()
+        ),
+        were_rejoining=were_rejoining,
     )
     return events
 
@@ -48,6 +58,35 @@ def test_stopped_standby_is_started_after_the_usual_confirmation():
 def test_automatic_rejoin_is_awaited_and_not_hastened():
     assert events_of_setup(fenced(READY)) == ["await"]
     assert events_of_setup(fenced(replace(READY, rejoin_delay_s=3600.0))) == []
+
+
+def test_rejoin_is_awaited_only_if_it_has_begun_during_setup():
+    daemon = fenced(READY)
+    daemon.machine = daemon.machine.with_job(PG2, NodeJob(Job.REJOINING, Epoch(0)))
+    assert events_of_setup(daemon) == ["await"]
+    assert events_of_setup(daemon, were_rejoining=[PG2]) == []
+
+
+def run_beside(daemon, said):
+    status = status_document("main", daemon.machine, daemon.now, daemon.policy)
+    link, dialogue = SimpleNamespace(status=lambda: status), SimpleNamespace(say=said.append)
+    return SimpleNamespace(daemon=link, dialogue=dialogue, existing=True, imported=())
+
+
+def test_steps_for_a_skipped_node_include_the_end_of_a_pause():
+    daemon, said = watching(READY).told(OperatorPause("ann")).sees(healthy(), STOPPED), []
+    report_skipped(run_beside(daemon, said), {PG2: "its server is not running."})
+    assert re.findall(r"failoverd (\w+)", said[0]) == ["resume", "rejoin"]
+
+
+def test_way_out_is_printed_while_the_primary_is_down():
+    daemon = watching(READY).told(OperatorPause("ann"))
+    hosts = [SimpleNamespace(servers=())]
+    require_primary(run_beside(daemon, []), hosts)
+    for _ in range(6):
+        daemon.sees(dead(), cut_off())
+    with pytest.raises(SetupError, match="failoverd resume"):
+        require_primary(run_beside(daemon, []), hosts)
 
 
 @pytest.mark.parametrize(("answer", "events"), [(None, []), (False, []), (True, ["rejoin"])])
