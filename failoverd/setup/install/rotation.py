@@ -85,7 +85,6 @@ class Rotation:
     """The steps that a rotation adds to setup's plan. There may be none."""
 
     daemon: OwnDaemon
-    record: Record
     reread: Sequence[Step] = ()
     for_watcher: Sequence[Step] = ()
     revocations: Sequence[Step] = ()
@@ -126,9 +125,6 @@ class Rotation:
             yield next(running)
             if step in self.reread:
                 self.daemon.link.require("it has to take up the new secrets")
-            if step in self.revocations:
-                entries = self.record.of_node(step.node)
-                self.record.forget(*(entry for entry in entries if entry.subject == step.subject))
 
 
 def plan_rotation(
@@ -155,7 +151,6 @@ def plan_rotation(
     names = {*to_add, *(member.name for member in members)}
     return Rotation(
         daemon,
-        record,
         list(_reread_step(daemon)) if daemon.is_running and is_outdated else [],
         list(_watcher_step(hosts[0], secrets.replication_password)) if has_new_password else [],
         [key.removal("revoke this host's earlier SSH key") for key in keys],
@@ -168,7 +163,8 @@ def earlier_keys(
 ) -> list[Step]:
     """Return the keys on a host that this host's setup has installed, or its daemon has used.
 
-    The address alone would not do, because two daemons can share one.
+    The address alone would not do, because two daemons can share one. A revoked key stays in the
+    record, because a revert to a snapshot brings it back.
     """
     member = host.member
     entries = (e for e in record.on_host_of(member.name) if e.kind == Kind.AUTHORIZED_KEY)

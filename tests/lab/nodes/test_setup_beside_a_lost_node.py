@@ -142,3 +142,22 @@ def test_node_that_is_reverted_to_its_time_as_primary_rejoins(lab):
     assert cluster.primary is pg2
     cluster.assert_never_two_primaries()
     cluster.assert_nothing_lost()
+
+
+def test_setup_revokes_a_key_again_that_a_revert_has_brought_back(lab):
+    cluster = InstalledCluster.build(lab)
+    standby, monitor = cluster.standbys[0], cluster.monitor
+    standby.save_disks(image := lab.directory / "image")
+    cluster.wait_until_protected()
+    monitor.run(["sh", "-ec", REPLACE_SECRETS])
+    monitor.failoverd("setup", "--yes", timeout_s=300)
+    cluster.power_off(standby)
+    standby.restore_disks(image)
+    cluster.power_on(standby)
+    wait_until_booted(cluster, standby)
+
+    monitor.failoverd("setup", "--yes", timeout_s=300)
+
+    cluster.wait_until_protected()
+    assert len((standby.home / ".ssh/authorized_keys").read_text().splitlines()) == 1
+    assert "Changed" not in monitor.failoverd("setup", "--yes", timeout_s=300).stdout
