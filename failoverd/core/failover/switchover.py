@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from failoverd.core.commands.suggestion import suggesting
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis, describe, diagnose
 from failoverd.core.diagnosis.replay import backlog_bytes
 from failoverd.core.diagnosis.streaming import streams_directly
@@ -34,7 +33,6 @@ from failoverd.core.state.effects import Checkpoint, CloseTarget
 from failoverd.core.state.events import (
     Event,
     Observed,
-    OperatorCancels,
     OperatorSwitchover,
     Replied,
     Trigger,
@@ -200,7 +198,9 @@ def refuse_switchover(machine: Machine, command: OperatorSwitchover, policy: Pol
         conflict = (
             "a drill is already in progress" if drill else "a switchover is already scheduled"
         )
-        return suggesting(conflict, "To cancel it", OperatorCancels(""))
+        if drill is None and is_preparing(machine.state):
+            return "a switchover has already begun"
+        return f"{conflict}. To cancel it: failoverd switchover --cancel"
     if command.site and (refusal := no_such_site(command.site, policy)):
         return refusal
     if command.site and command.site == policy.site_of(primary := machine.memory.primary):

@@ -234,7 +234,8 @@ def _review_kept_data(node: NodeName, host: HostReadiness) -> Fix:
     return as_root(
         node,
         f"du -sh {' '.join(map(shell_word, host.kept_directories))}",
-        "a rejoin or rebuild kept this old data; remove it if you need no commit from it",
+        "a rejoin or rebuild kept this old data; remove it if you need no commit from it, and your"
+        " archive has its WAL",
     )
 
 

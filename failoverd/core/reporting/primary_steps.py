@@ -199,7 +199,9 @@ def primary_restarted(plan: StepPlan) -> StepPlan:
         return takeover
     if not has_failed:
         later = best_takeover(plan)  # A standby that is being started may yet take over.
-        return later if later and later.waits and not later.steps else started_again(plan)
+        if later and later.waits and not later.steps:
+            return later
+        return started_again(start_repaired(plan, primary, facts) if is_disk_full(facts) else plan)
     if facts.last_error or (restart is not None and restart.has_failed):
         plan = start_repaired(plan, primary, facts)
     risk = f"This loses any commits that are missing from the disk of {primary}."

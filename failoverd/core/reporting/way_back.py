@@ -149,7 +149,7 @@ def _allowed_to_act(plan: StepPlan) -> StepPlan:
 
 
 def _without_limits(plan: StepPlan) -> StepPlan:
-    """Add the steps that end a stopped rolling restart, a relaxation and a rate limit."""
+    """Add the steps that end a stopped rolling restart, a relaxation, a warning and a limit."""
     restart = plan.machine.rolling_restart
     if restart is not None and restart.step is RollingStep.STOPPED:
         summary = "Unless you resume the rolling restart, abandon it."
@@ -159,6 +159,9 @@ def _without_limits(plan: StepPlan) -> StepPlan:
         plan = _offered(plan, "Let commits wait for replication again.", strict) or plan
     codes = {rule.code for rule in blocking_rules(plan.machine, plan.now, plan.policy)}
     command = events.OperatorAcknowledges("")
+    if plan.machine.memory.archive_gaps:
+        summary = "Once the archive is complete, or you have a new base backup, clear the warning."
+        return plan.run("", summary, command)
     if codes.isdisjoint({RuleCode.COOLDOWN, RuleCode.DAILY_LIMIT}) or not plan.accepts(command):
         return plan
     return plan.run("", "Once you know why the last failover happened, allow another.", command)

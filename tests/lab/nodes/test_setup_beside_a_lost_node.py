@@ -45,6 +45,37 @@ def test_advice_of_status_makes_the_new_host_a_standby(lab, lost, survivor):
     cluster.assert_nothing_lost()
 
 
+def test_setup_can_log_in_once_the_new_host_key_is_accepted(lab):
+    cluster = InstalledCluster.build(lab)
+    old = cluster.standbys[0]
+    cluster.power_off(old)
+    new = replace_with_empty_host(cluster, old)
+    cluster.wait_until(lambda: cluster.status()["nodes"][new.name]["changed"], RECOVERY_S, "seen")
+
+    cluster.monitor.failoverd("accept", new.name, "--yes", timeout_s=90)
+    cluster.monitor.failoverd("setup", "--yes", timeout_s=300)
+
+    cluster.wait_until_protected()
+
+
+def test_reboot_of_the_primary_beside_a_changed_host_key_needs_no_operator(lab):
+    cluster = InstalledCluster.build(lab, keeper=True)
+    primary, standby = cluster.servers
+    key = "/etc/ssh/ssh_host_ed25519_key"
+    standby.run(["sh", "-ec", f"rm {key} {key}.pub; ssh-keygen -q -t ed25519 -N '' -f {key}; sync"])
+    cluster.reboot(standby)
+    cluster.wait_until(lambda: cluster.status()["nodes"]["pg2"]["changed"], RECOVERY_S, "seen")
+    cluster.wait_until(
+        lambda: not cluster.status()["nodes"]["pg2"]["maintenance"], 60, "it is back"
+    )
+
+    cluster.reboot(primary)
+
+    cluster.wait_for_writes(60)
+    assert not cluster.promotions()
+    cluster.assert_nothing_lost()
+
+
 def test_setup_moves_aside_a_stopped_default_cluster_on_the_new_host(lab):
     cluster = InstalledCluster.build(lab)
     old = cluster.standbys[0]

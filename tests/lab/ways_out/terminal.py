@@ -11,7 +11,7 @@ from tests.lab.harness.hosts.host import Host
 
 PLACEHOLDER = re.compile(r"""--reason (["']?)\.\.\.\1""")
 REASON = '--reason "I have checked its console"'
-YES_OR_NO = re.compile(r"\[y/n\]: $", re.IGNORECASE)
+YES_OR_NO = re.compile(r"\[y/n\]: \Z", re.IGNORECASE)
 OFFER = re.compile(r"Add the keeper\? \[y/n\]: \Z", re.IGNORECASE)
 """A question that is no confirmation, so the operator takes its default."""
 NAME_PROMPT = re.compile(r"name to confirm: $")

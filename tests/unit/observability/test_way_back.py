@@ -163,6 +163,26 @@ def test_empty_host_is_set_up_again_once_a_copy_has_failed():
     assert steps(daemon) == ["failoverd setup --start-gate"]
 
 
+def test_gap_in_the_archive_ends_with_an_acknowledgment():
+    daemon = watching(READY)
+    memory = replace(daemon.machine.memory, archive_gaps=frozenset({"2 WAL files are missing"}))
+    daemon.machine = replace(daemon.machine, memory=memory)
+    assert steps(daemon) == ["failoverd ack"]
+
+
+def test_full_disk_is_cleared_before_the_primary_is_started_by_hand():
+    def full(name, at):
+        report = dead()(name, at)
+        facts = replace(report.host.facts, free_bytes=1 << 10)
+        return replace(report, host=replace(report.host, facts=facts))
+
+    daemon = watching(replace(READY, restart=False))
+    for _ in range(6):
+        daemon.sees(full, gone())
+    first, *_, last = status(daemon)["next_steps"]
+    assert (first["action"], last["command"]) == ("repair_server", "failoverd unfence pg1")
+
+
 def test_only_a_failoverd_command_gets_the_cluster_option():
     fixes = (
         here("failoverd ack"),
