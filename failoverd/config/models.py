@@ -666,7 +666,7 @@ class Configuration(Section):
     """The clusters to monitor, by name."""
     daemon: Daemon = Daemon()
     templated: list[Literal["config.yaml", "pg_hba.conf"]] = []
-    """The files that your templates own, and that failoverd never edits (docs/templates.md).
+    """The files that your templates own, and that failoverd never edits (docs/automation.md).
 
     `config.yaml` stands for this file, whatever its name.
     """

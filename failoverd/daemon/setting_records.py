@@ -145,7 +145,7 @@ class SettingRecords:
                 names = (old.route or f"`{old.kind}`" for old in recorded)
                 log.logger().warning(
                     f"the cluster {directory.name} was removed from the configuration without"
-                    f" undoing {listed(names)} (docs/removing-settings.md). To dismiss this:"
+                    f" undoing {listed(names)} (docs/reconfiguring.md). To dismiss this:"
                     f" rm -r {shell_word(str(directory))}"
                 )
 

@@ -317,7 +317,7 @@ async def _keep_only_copy(attempt: Attempt, effect: Rejoin) -> None:
         # A rewind would leave the two nodes with different rows.
         why = (
             f"{attempt.name} is kept stopped, because {primary.name} lacks {lacking}."
-            f" Save that data first (docs/recovery.md), then:"
+            f" Save that data first (docs/repairs.md), then:"
             f" failoverd rebuild {shell_word(attempt.name)}"
         )
         raise attempt.not_done(why, ONLY_COPY)

@@ -53,7 +53,7 @@ def next_steps(records: TimedEntries) -> list[str]:
 
 
 _ADVICE = {
-    Duty.DATA: "Save that data first: docs/recovery.md#data-that-the-new-primary-lacks.",
+    Duty.DATA: "Save that data first: docs/repairs.md#data-that-the-new-primary-lacks.",
     Duty.SLOTS: "A consumer that cannot resume where it stopped needs a new copy or base backup.",
     Duty.ARCHIVE: "The server logs give the cause. Take a new base backup after the repair.",
 }

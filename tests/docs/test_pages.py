@@ -51,10 +51,11 @@ LINK = re.compile(r"\]\(([^)#]*)(?:#([^)]*))?\)")
 
 
 def anchors(page):
-    """Yield the anchors that GitHub generates from the page's headings."""
+    """Yield the anchors that GitHub generates from the page's headings, and the explicit ones."""
     text = re.sub(r"^```.*?^```", "", page.read_text(), flags=re.MULTILINE | re.DOTALL)
     for heading in re.findall(r"^#+ (.+)$", text, re.MULTILINE):
         yield re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
+    yield from re.findall(r'<a id="([\w-]+)">', text)
 
 
 def is_broken(page, target, anchor):

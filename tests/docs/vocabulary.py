@@ -46,9 +46,9 @@ EVERYDAY = {
 
 def glossary_terms() -> set[str]:
     """Return the terms that the glossary defines, emphasizes or links to, and the diagnoses."""
-    glossary = (ROOT / "docs" / "design.md").read_text().partition("\n## Glossary\n")[2]
+    glossary = (ROOT / "docs" / "glossary.md").read_text()
     introduction, _, table = glossary.partition("\n|---|---|\n")
-    linked = re.findall(r"\[([^\]]+)\]\([\w-]+\.md", introduction)
+    linked = re.findall(r"\[([^\]]+)\]\((?!design)[\w-]+\.md", introduction)
     terms = [term for text in linked for term in re.split(r"\sand\s", text)]
     terms += re.findall(r"^\| ([^|]+) \|", table, re.MULTILINE)
     terms += re.findall(r"(?<!\*)\*([^*]+)\*(?!\*)", glossary)

@@ -133,7 +133,7 @@ def why_nobody_is_promoted(machine: Machine) -> tuple[str, str] | None:
 
 _THAW_BY_HAND = (
     "if this lasts while all standbys respond, stop any other failoverd permanently, then restore"
-    " primary_conninfo and primary_slot_name manually on the detached standbys (docs/recovery.md)"
+    " primary_conninfo and primary_slot_name manually on the detached standbys (docs/repairs.md)"
 )
 
 

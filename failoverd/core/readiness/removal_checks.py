@@ -13,7 +13,7 @@ KEPT_WAL = caution("removed_settings", "The WAL of a removed keeper only takes s
 
 
 def removed_settings(survey: Survey) -> Check | None:
-    """No [setting that was removed](removing-settings.md) has left anything behind."""
+    """No [setting that was removed](reconfiguring.md) has left anything behind."""
     leftovers = [
         leftover
         for setting in survey.found.own.removed_settings

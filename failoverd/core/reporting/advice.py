@@ -127,7 +127,7 @@ def why_node_is_out(machine: Machine, node: NodeName, policy: Policy) -> str:
         lines.append(f"{commits.sentence}. It is rewound when its maintenance ends.")
     elif rejoins_by_itself(machine, node, policy):
         lines.append(
-            f"{commits.sentence}. To put off its rewind and inspect that data (docs/recovery.md):"
+            f"{commits.sentence}. To put off its rewind and inspect that data (docs/repairs.md):"
             f" failoverd maintenance on {name}"
         )
     else:

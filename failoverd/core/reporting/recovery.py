@@ -99,7 +99,7 @@ def hold_text(node: str, hold: Hold, *, past: bool = False) -> str:
             return (
                 f"failoverd {stopped} {node} itself, but its start gate was last seen closed."
                 f" If the gate was removed since, or `pg_ctl start` bypasses it, {node} starts as a"
-                " second primary (docs/start-gate.md)."
+                " second primary (docs/manual-setup.md)."
             )
         case Hold.NOTHING:
             return (

@@ -93,7 +93,7 @@ def repair_login(plan: StepPlan, node: NodeName) -> StepPlan:
     if node != plan.primary and not survives(plan.machine, plan.primary):
         detail = (
             f"{detail} A standby cannot change a role. If that is needed, make sure that"
-            f" {plan.primary} is off, and promote {node} by hand (docs/operation.md), which loses"
+            f" {plan.primary} is off, and promote {node} by hand (docs/repairs.md), which loses"
             f" the commits that {node} lacks."
         ).lstrip()
     summary = f"Repair failoverd's SQL access to {node}. `failoverd check` shows how."

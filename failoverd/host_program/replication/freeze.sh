@@ -93,7 +93,7 @@ restored() {
 check_own_freeze() {
 	is_frozen || finish 0 not_frozen ""
 	grep -q -x -F "$FROZEN_BY${FD_owner%%.*}" "$DATA/postgresql.auto.conf" ||
-		not_done not_thawed "the standby may have been detached by another failoverd (docs/recovery.md)"
+		not_done not_thawed "the standby may have been detached by another failoverd (docs/repairs.md)"
 }
 
 # Make sure that no promotion has been or can still be requested under the current freeze (rule 10).

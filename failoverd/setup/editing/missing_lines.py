@@ -1,4 +1,4 @@
-"""Describes what to change in a template, as text and for `--json` (docs/templates.md)."""
+"""Describes what to change in a template, as text and for `--json` (docs/automation.md)."""
 
 from __future__ import annotations
 

@@ -379,7 +379,7 @@ class _Undo:
                 entry, Result.KEPT,
                 f"{entry.node} is not the primary and has no standby.signal, so only the gate"
                 " keeps it from starting as a second primary.\n      Make it a standby"
-                " (docs/recovery.md), then run: failoverd setup --undo",
+                " (docs/repairs.md), then run: failoverd setup --undo",
             )  # fmt: skip
         return None
 

@@ -159,7 +159,7 @@ class Survey:
                     "cannot tell which node is the primary, and so whose start gate to open."
                     f" Running as a primary: {listed(writable, 'none')}. Nothing was removed."
                     f"{''.join(problems)}\nStart the primary, stop any other, then try again."
-                    " If its start is held, see docs/dead-man.md."
+                    " If its start is held, see docs/repairs.md."
                 )
 
     def is_gate_still_closed(self, target: str) -> bool:
@@ -225,7 +225,7 @@ def _files_left(host: Installed) -> Iterator[str]:
     if host.has_file("failoverd.guard"):
         yield (
             f"standby.signal and failoverd.guard in {data_dir}, which keep this former primary"
-            " read-only. Its service may be disabled too\n      To bring it back: docs/recovery.md"
+            " read-only. Its service may be disabled too\n      To bring it back: docs/repairs.md"
         )
     for unit in host.facts.get("masked_unit", ()):
         yield f"the mask of {unit}, which a major upgrade may have set"
@@ -254,7 +254,7 @@ def _settings_left(member: Member) -> Iterator[str]:
     if _is_frozen(member):
         yield (
             "an empty primary_conninfo, because a failover detached this standby\n"
-            "      To attach it: docs/recovery.md"
+            "      To attach it: docs/repairs.md"
         )
     if sql["has_kept_wal"]:
         yield (

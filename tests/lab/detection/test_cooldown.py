@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
 
 
 def rebuild(old, new):
-    """Rebuild the old primary as a standby by hand, as docs/recovery.md describes."""
+    """Rebuild the old primary as a standby by hand, as docs/repairs.md describes."""
     old.run(["sh", "-c", f"rm -rf {old.data_dir}/*"], user="postgres")
     old.clone_from(new, slot=old.name)
 

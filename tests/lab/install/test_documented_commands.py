@@ -74,7 +74,7 @@ def test_documented_commands_inspect_and_rewind_old_primary(lab):
     cluster.pg1.run(["sh", "-c", "umask 077; cat >~/.pgpass"], user="postgres", input=passwords)
 
     def by_hand(host, words, **replacements):
-        commands = block("recovery.md", words, __file__, **replacements)
+        commands = block("repairs.md", words, __file__, **replacements)
         path = f"{BIN_DIR}:/usr/bin:/bin"
         return paste(host, commands, user="postgres", PGDATA=DATA_DIR, PATH=path)
 

@@ -1,4 +1,4 @@
-"""The commands in docs/start-gate.md install, override and remove the gate on a Debian host."""
+"""The commands in the manual install, override and remove the gate on a Debian host."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def in_lab(script):
 
 
 def commands(words):
-    return in_lab(block("start-gate.md", words, __file__))
+    return in_lab(block("manual-setup.md", words, __file__))
 
 
 def test_closed_gate_holds_a_start_until_it_is_overridden_or_removed(lab):
@@ -50,7 +50,7 @@ def test_closed_gate_holds_a_start_until_it_is_overridden_or_removed(lab):
     request = "find /var/lib/postgresql/.failoverd/gate -name request"
     operator.sees(lambda: as_root(request), "the gate holds the start")
     assert pg1.show("SubState", UNIT) == "start-pre"
-    as_root(in_lab(block("dead-man.md", "--override", __file__)).removeprefix("sudo "))
+    as_root(in_lab(block("repairs.md", "--override", __file__)).removeprefix("sudo "))
     wait_until_up(pg1)
 
     assert pg1.show("ActiveState", WATCHER) == "active"

@@ -50,7 +50,7 @@ def test_no_command_edits_either_file_from_first_setup_to_undo(lab, kind):
     team = Team(lab.monitor, pg1.sql("show hba_file"))
     team.render([pg1])
 
-    documented = block("templates.md", "--templated", __file__)
+    documented = block("automation.md", "--templated", __file__)
     assert MONITORING in operator.runs(documented, 1)
     lines = team.is_refused(f"{documented.removeprefix('failoverd')} --health-port 8008")
     rules = {MONITORING, *map(replication_rule, (1, 2)), *map(health_rule, (1, 2))}

@@ -113,7 +113,7 @@ def downgrade(cluster, *, restores_journal):
     with undisturbed(cluster, "the downgrade"):
         monitor.systemctl("stop", "failoverd")
         for server in cluster.servers:
-            server.run(["sh", "-ec", block("start-gate.md", "--release", GATE_TEST)])
+            server.run(["sh", "-ec", block("manual-setup.md", "--release", GATE_TEST)])
         type_commands(monitor, "\n".join(journal if restores_journal else journal[:-1]))
         type_commands(monitor, block("upgrade.md", "--allow-downgrades", __file__))
         wait_for_version(cluster, monitor, PREVIOUS.version)

@@ -1,4 +1,4 @@
-"""docs/setup-owns.md lists what a real setup does, and `check` leads back to all of it."""
+"""docs/setup.md lists what a real setup does, and `check` leads back to all of it."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ RELOAD = "pg_ctlcluster 15 main reload"
 
 def listed(*headings):
     """Return a pattern for each entry in the first column of the tables under these headings."""
-    sections = (ROOT / "docs/setup-owns.md").read_text().split("\n## ")
+    sections = (ROOT / "docs/setup.md").read_text().split("\n### ")
     text = "".join(section for section in sections if section.startswith(headings))
     cells = re.findall(r"(?m)^\| (`.*?) \|", text)
     return {entry: pattern_of(entry) for cell in cells for entry in re.findall("`(.*?)`", cell)}
