@@ -6,8 +6,10 @@ An estimate only orders and sizes the work until the record has a measured durat
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Callable, Iterator, Mapping
+from functools import cache, partial
 from pathlib import Path
 
 from tests.qualify.collection import PYTEST, collect, files_collected_only_by_name
@@ -54,6 +56,12 @@ TEST_ESTIMATES_S = {
 }
 """The first key that occurs in a test's path applies."""
 SCENARIO_PARTS = 8
+OTHER_PAGES = {
+    "test_alert_deliveries.py": ("docs/recovery.md",),
+    "test_newcomer.py": ("README.md",),
+}
+"""The pages that a file reads through a helper, and whose markers do not name that file."""
+PAGE_NAME = re.compile(r"""["'/]([\w-]+\.md)["']""")
 
 
 def environment() -> dict[str, str]:
@@ -62,7 +70,18 @@ def environment() -> dict[str, str]:
     return kept | {"PYTHONUNBUFFERED": "1"}
 
 
+def own_files(file: Path, pages: Mapping[Path, str]) -> tuple[str, ...]:
+    """Return a file of tests and the pages that it reads, given the text of every page."""
+    # A folder that is skipped as a whole stands for its tests.
+    names = PAGE_NAME.findall(file.read_text()) if file.is_file() else []
+    marker = f"<!-- run by {file} -->"
+    read = {str(page) for page, text in pages.items() if page.name in names or marker in text}
+    return str(file), *sorted({*read, *OTHER_PAGES.get(file.name, ())})
+
+
 def units_of_tests(tests: Mapping[str, str], variable: str = "") -> Iterator[Unit]:
+    pages = {page: page.read_text() for page in (*Path().glob("*.md"), *Path().glob("docs/*.md"))}
+    files_of = cache(partial(own_files, pages=pages))
     for node_id, xdist_group in tests.items():
         file = Path(node_id.partition("::")[0])
         command = (*PYTEST, str(file))
@@ -74,6 +93,7 @@ def units_of_tests(tests: Mapping[str, str], variable: str = "") -> Iterator[Uni
             environment=((variable, "1"),) if variable else (),
             needs_idle_machine=any(f"/{name}" in node_id for name in NEED_IDLE_MACHINE),
             xdist_group=xdist_group,
+            files=files_of(file),
         )
         estimate_s = next(value for key, value in TEST_ESTIMATES_S.items() if key in str(file))
         yield Unit(f"{node_id} {variable}=1" if variable else node_id, job, estimate_s, node_id)
@@ -93,8 +113,20 @@ def campaign(
 ) -> Unit:
     """Return a unit of a campaign. The first word of its name is the Makefile's target."""
     words = tuple(sys.executable if word == "python" else word for word in command.split())
-    job = Job(name.split(maxsplit=1)[0], words, (), success_pattern, needs_idle_machine=idle)
+    group, files = name.split(maxsplit=1)[0], (program_of(command),)
+    job = Job(group, words, (), success_pattern, needs_idle_machine=idle, files=files)
     return Unit(name, job, estimate_s)
+
+
+def program_of(command: str) -> str:
+    """Return the file that a campaign's command runs."""
+    match command.split():
+        case ["python", "-m", module, *_]:
+            return f"{module.replace('.', '/')}.py"
+        case ["make", *_]:
+            return "Makefile"
+        case words:
+            return words[0]
 
 
 def simulations() -> Iterator[Unit]:

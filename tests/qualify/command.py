@@ -1,7 +1,8 @@
 """Runs the tests and campaigns that CI omits, and reports how much of them has passed.
 
-A unit that has a result on this commit is not run again, so the same command resumes a run. The
-exit status is 0 only if every selected unit has passed on this commit, and 2 after a refusal.
+A pass stands until the product or the unit's own files change. Such a unit is not run again, so the
+same command resumes a run. The exit status is 0 only if every selected unit has a standing pass,
+and 2 after a refusal.
 """
 
 # ruff: noqa: T201
@@ -15,6 +16,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tests.qualify import schedule
+from tests.qualify.fingerprint import Revision
 from tests.qualify.process import Process
 from tests.qualify.record import Outcome, Record, Tree, default_directory
 from tests.qualify.report import counts, report, summary
@@ -49,32 +51,37 @@ def qualify(suite: Suite, options: argparse.Namespace) -> int:
         raise QualifyError(
             f"the tree has uncommitted changes. Commit or remove them:\n{tree.changes}"
         )
-    if options.summary and not record.has_commit(tree.commit):
+    if options.summary and record.is_empty():
         print(f"Nothing was run on commit {tree.commit[:8]}, according to {record.directory}.")
         return 0
     units = [u for u in suite.list_units() if any(word in u.name for word in options.only)]
-    units = schedule.select(units, options.select, record, suite.citing_pages)
-    if not units:
+    selected = schedule.select(units, options.select, record, suite.citing_pages)
+    revision = Revision(tree.commit)
+    if units and not selected and options.select is Selection.FAILED:
+        print(summary(units, record, revision), "No unit has an open failure.", sep="\n")
+        return 0
+    if not (units := selected):
         raise QualifyError("no unit matches the selection.")
     if options.summary:
-        print(summary(units, record, tree.commit))
+        print(summary(units, record, revision))
         return 0
 
     def start(batch: Batch) -> Process:
         return Process(
-            batch, tree.commit, record.directory, suite.environment, options.pytest_options,
+            batch, revision, record.directory, suite.environment, options.pytest_options,
             options.grace,
         )  # fmt: skip
 
     if not options.report:
-        pending = schedule.pending(units, options.select, record, tree.commit)
+        pending = schedule.pending(units, options.select, record, revision)
         print(f"Units to run: {len(pending)}. Results and logs: {record.directory}", flush=True)
         print(run(schedule.batches(pending, record), start, record, tree, options.labs, deadline))
-    print(*report(units, record, tree.commit, options.labs), sep="\n")
+    print(*report(units, record, revision, options.labs), sep="\n")
     if tree.changes:
         print("These results do not cover the uncommitted changes in the tree.")
         return 1
-    return int(counts(units, record, tree.commit)[Outcome.PASSED] < len(units))
+    standing = counts(record.standing(unit, revision) for unit in units)
+    return int(standing[Outcome.PASSED] < len(units))
 
 
 def main(suite: Suite, arguments: Sequence[str]) -> int:

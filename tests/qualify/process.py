@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
+from tests.qualify.fingerprint import Revision
 from tests.qualify.record import Outcome, Result
 from tests.qualify.schedule import Batch
 
@@ -27,7 +28,7 @@ class Process:
     def __init__(
         self,
         batch: Batch,
-        commit: str,
+        revision: Revision,
         directory: Path,
         environment: Mapping[str, str],
         pytest_options: Sequence[str],
@@ -37,7 +38,7 @@ class Process:
         self.has_ended = False
         self._units = {unit.node_id: unit for unit in batch}
         self._results: dict[str, Result] = {}
-        self._commit, self._began = commit, time.monotonic()
+        self._revision, self._began = revision, time.monotonic()
         (directory / "logs").mkdir(parents=True, exist_ok=True)
         title = re.sub(r"\W+", "-", batch[0].name.partition("::")[0])[-60:]
         prefix = f"{time.strftime('%Y%m%d-%H%M', time.gmtime())}-{title}-"
@@ -116,11 +117,12 @@ class Process:
         self._results[node_id] = Result(
             unit=self._units[node_id].name,
             outcome=Outcome(outcome),
-            commit=self._commit,
+            commit=self._revision.commit,
             time=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
             duration_s=round(duration_s, 1),
             was_retried=was_retried,
             reason=reason,
             log=self._log_name,
+            fingerprint=self._revision.fingerprint(self._units[node_id]),
         )
         return self._results[node_id]

@@ -5,11 +5,11 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import subprocess
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 from pathlib import Path
 
+from tests.qualify.fingerprint import Revision, git
 from tests.qualify.units import Unit
 
 
@@ -32,6 +32,8 @@ class Result:
     """Why the unit failed or was skipped, or why its first attempt failed."""
     log: str
     """The path of the output, relative to the record's directory."""
+    fingerprint: str = ""
+    """A hash of what the result depends on. Without one, the result counts only on its commit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,11 +45,6 @@ class Tree:
 
     @classmethod
     def read(cls) -> Tree:
-        def git(*arguments: str) -> str:
-            command = ["git", "--no-optional-locks", *arguments]
-            # In a session of its own, git does not get the Ctrl-C that ends a run.
-            return subprocess.check_output(command, text=True, start_new_session=True).rstrip()
-
         return cls(git("rev-parse", "HEAD"), git("status", "--porcelain", "--untracked-files"))
 
 
@@ -80,8 +77,8 @@ class Record:
     def _remember(self, result: Result) -> None:
         self._by_unit.setdefault(result.unit, []).append(result)
 
-    def has_commit(self, commit: str) -> bool:
-        return any(r.commit == commit for results in self._by_unit.values() for r in results)
+    def is_empty(self) -> bool:
+        return not self._by_unit
 
     def results(self, unit: Unit, commit: str | None = None) -> list[Result]:
         """Return the unit's results on that commit, or on any, with the latest last."""
@@ -91,6 +88,19 @@ class Record:
     def latest(self, unit: Unit, commit: str | None = None) -> Result | None:
         results = self.results(unit, commit)
         return results[-1] if results else None
+
+    def standing(self, unit: Unit, revision: Revision) -> Result | None:
+        """Return the unit's latest result that is valid on that revision."""
+        results = self.equivalent(unit, revision.commit, revision.fingerprint(unit))
+        return results[-1] if results else None
+
+    def equivalent(self, unit: Unit, commit: str, fingerprint: str) -> list[Result]:
+        """Return the unit's results that have either that commit or that fingerprint."""
+        return [
+            result
+            for result in self.results(unit)
+            if result.commit == commit or (fingerprint and result.fingerprint == fingerprint)
+        ]
 
     def measured_s(self, unit: Unit) -> float | None:
         """Return the duration of the latest pass. A failure may end early or wait for a timeout."""

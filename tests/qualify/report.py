@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from datetime import UTC, datetime, timedelta
 
+from tests.qualify.fingerprint import Revision
 from tests.qualify.record import Outcome, Record, Result
 from tests.qualify.units import Unit
 
@@ -13,45 +15,60 @@ COLUMNS = (*Outcome, NOT_RUN)
 LISTED_AT_MOST = 20
 
 
-def counts(units: Sequence[Unit], record: Record, commit: str | None) -> Counter[str]:
-    """Count each unit's latest outcome on that commit, or on any."""
-    return Counter(last.outcome if (last := record.latest(u, commit)) else NOT_RUN for u in units)
+def counts(results: Iterable[Result | None]) -> Counter[str]:
+    return Counter(result.outcome if result else NOT_RUN for result in results)
 
 
-def summary(units: Sequence[Unit], record: Record, commit: str) -> str:
-    def in_words(on_commit: str | None) -> str:
-        counted = counts(units, record, on_commit)
-        return ", ".join(f"{counted[column]} {column}" for column in COLUMNS)
+def summary(units: Sequence[Unit], record: Record, revision: Revision) -> str:
+    standing = [record.standing(unit, revision) for unit in units]
+    exact = [record.latest(unit, revision.commit) for unit in units]
+    latest = [record.latest(unit) for unit in units]
+    commit = revision.commit[:8]
+    lines = [f"Of {len(units)} units, by the results that stand: {_in_words(standing)}."]
+    pairs = zip(units, standing, strict=True)
+    if repeated := sum(_failed_attempt(unit, last, record) is not None for unit, last in pairs):
+        lines.append(f"Of those that passed, {repeated} failed at an earlier attempt.")
+    if any(exact):
+        lines.append(f"On commit {commit} itself: {_in_words(exact)}.")
+    else:
+        lines.append(f"Nothing was run on commit {commit} itself.")
+    lines.append(f"With the latest result on any commit: {_in_words(latest)}.")
+    if oldest := min(filter(None, latest), key=lambda result: result.time, default=None):
+        age_days = (datetime.now(UTC) - datetime.fromisoformat(oldest.time)) / timedelta(days=1)
+        lines.append(f"The oldest of those results is {age_days:.1f} days old: {oldest.unit}")
+    return "\n".join(lines)
 
-    repeated = sum(_failed_attempt(unit, record, commit) is not None for unit in units)
-    caveat = f"Of those that passed, {repeated} failed at an earlier attempt.\n" if repeated else ""
-    return (
-        f"Of {len(units)} units on commit {commit[:8]}: {in_words(commit)}.\n{caveat}"
-        f"With the latest result on any commit: {in_words(None)}."
-    )
+
+def _in_words(results: Iterable[Result | None]) -> str:
+    counted = counts(results)
+    return ", ".join(f"{counted[column]} {column}" for column in COLUMNS)
 
 
-def report(units: Sequence[Unit], record: Record, commit: str, labs: int) -> Iterator[str]:
-    yield from _table(units, record, commit)
+def report(units: Sequence[Unit], record: Record, revision: Revision, labs: int) -> Iterator[str]:
+    yield from _table(units, record, revision)
     latest = [last for unit in units if (last := record.latest(unit))]
     slowest = sorted(latest, key=lambda result: -result.duration_s)[:10]
-    not_run = [unit for unit in units if not record.latest(unit, commit)]
+    not_run = [unit for unit in units if not record.standing(unit, revision)]
     sections = {
         "Slowest": [f"{result.duration_s:5.0f} s  {result.unit}" for result in slowest],
-        "Not run on this commit": [unit.name for unit in not_run[:LISTED_AT_MOST]],
+        "Without a standing result": [unit.name for unit in not_run[:LISTED_AT_MOST]],
         "Passed only at a second attempt": [
-            _describe(first, record) for unit in units if (first := _failed_attempt(unit, record))
+            _describe(first, record)
+            for unit in units
+            if (first := _failed_attempt(unit, record.latest(unit), record))
         ],
         "Skipped": [_describe(r, record) for r in latest if r.outcome is Outcome.SKIPPED],
         "Failed": [_describe(r, record) for r in latest if r.outcome is Outcome.FAILED],
     }
     if len(not_run) > LISTED_AT_MOST:
-        sections["Not run on this commit"].append(f"and {len(not_run) - LISTED_AT_MOST} more")
+        sections["Without a standing result"].append(f"and {len(not_run) - LISTED_AT_MOST} more")
     for title, lines in sections.items():
         if lines:
             yield f"\n{title}:"
             yield from (f"  {line}" for line in lines)
-    spent_s = sum(result.duration_s for unit in units for result in record.results(unit, commit))
+    spent_s = sum(
+        result.duration_s for unit in units for result in record.results(unit, revision.commit)
+    )
     measured = sum(record.measured_s(unit) is not None for unit in units)
     yield (
         f"\nThe runs on this commit add up to {_duration(spent_s)}. With LABS={labs}, expect"
@@ -59,28 +76,28 @@ def report(units: Sequence[Unit], record: Record, commit: str, labs: int) -> Ite
         f" {_duration(_wall_time_s(units, record, labs))} for all."
         f" {measured} durations are measured, and {len(units) - measured} are estimated."
     )
-    yield summary(units, record, commit)
+    yield summary(units, record, revision)
 
 
-def _table(units: Sequence[Unit], record: Record, commit: str) -> Iterator[str]:
+def _table(units: Sequence[Unit], record: Record, revision: Revision) -> Iterator[str]:
     groups = {
         name: [unit for unit in units if unit.job.group == name]
         for name in sorted({unit.job.group for unit in units})
     }
-    yield f"{'':24}{'on this commit':>32}{'on any commit':>32}"
+    yield f"{'':24}{'standing':>32}{'on any commit':>32}"
     yield f"{'':24}{''.join(f'{column:>8}' for column in COLUMNS * 2)}{'expected':>10}"
     for name, members in (groups | {"all": units}).items():
-        counted = [counts(members, record, on_commit) for on_commit in (commit, None)]
+        standing = counts(record.standing(unit, revision) for unit in members)
+        counted = [standing, counts(map(record.latest, members))]
         cells = "".join(f"{count[column]:8}" for count in counted for column in COLUMNS)
         yield f"{name:24}{cells}{_duration(sum(map(record.expected_s, members))):>10}"
 
 
-def _failed_attempt(unit: Unit, record: Record, commit: str | None = None) -> Result | None:
-    """Return an attempt that failed on the same commit as the unit's latest result, a pass."""
-    last = record.latest(unit, commit)
+def _failed_attempt(unit: Unit, last: Result | None, record: Record) -> Result | None:
+    """Return an attempt that failed on the same code as `last`, if that is a pass."""
     if last is None or last.outcome is not Outcome.PASSED:
         return None
-    attempts = record.results(unit, last.commit)
+    attempts = record.equivalent(unit, last.commit, last.fingerprint)
     return next((r for r in attempts if r.was_retried or r.outcome is Outcome.FAILED), None)
 
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from pathlib import Path
 
+from tests.qualify.fingerprint import Revision
 from tests.qualify.record import Outcome, Record
 from tests.qualify.units import Job, Unit
 
@@ -41,10 +42,22 @@ def select(
             return [unit for unit in units if unit.node_id.partition("[")[0] in cited]
 
 
-def pending(units: Iterable[Unit], selection: Selection, record: Record, commit: str) -> list[Unit]:
-    """Return the units to run. A result on this commit stands unless a repetition is asked for."""
+def pending(
+    units: Iterable[Unit], selection: Selection, record: Record, revision: Revision
+) -> list[Unit]:
+    """Return the units to run: those without a standing result, or all for a repetition.
+
+    A failure or skip is also repeated on a new commit, which may have repaired a shared helper.
+    """
+
+    def is_settled(unit: Unit) -> bool:
+        last = record.standing(unit, revision)
+        return last is not None and (
+            last.outcome is Outcome.PASSED or last.commit == revision.commit
+        )
+
     is_repetition = selection in (Selection.FAILED, Selection.SKIPPED)
-    return [unit for unit in units if is_repetition or not record.latest(unit, commit)]
+    return [unit for unit in units if is_repetition or not is_settled(unit)]
 
 
 def batches(units: Iterable[Unit], record: Record) -> list[Batch]:

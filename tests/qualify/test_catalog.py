@@ -6,7 +6,10 @@ import re
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.qualify import catalog
+from tests.support.written import blocks
 
 ROOT = Path(__file__).parents[2]
 RECIPES = dict(
@@ -59,5 +62,18 @@ def test_files_and_tests_that_get_special_treatment_exist():
         tests = re.findall(r"^def (test_\w+)", file.read_text(), re.MULTILINE)
         names |= {file.name, *(f"{file.name}::{test}" for test in tests)}
     estimated = {key for key in catalog.TEST_ESTIMATES_S if key.endswith(".py")}
-    assert {*catalog.PREPARATIONS, *catalog.NEED_IDLE_MACHINE, *estimated} - names == set()
+    special = {*catalog.PREPARATIONS, *catalog.NEED_IDLE_MACHINE, *catalog.OTHER_PAGES, *estimated}
+    assert special - names == set()
+    assert all((ROOT / page).exists() for pages in catalog.OTHER_PAGES.values() for page in pages)
     assert all((ROOT / file).exists() for file in catalog.VARIANTS.values())
+
+
+@pytest.mark.long
+def test_every_campaign_names_the_file_that_it_runs():
+    files = {file for source in catalog.CAMPAIGNS for unit in source() for file in unit.job.files}
+    assert [file for file in files if not (ROOT / file).is_file()] == []
+
+
+def test_newcomers_fingerprint_covers_every_page_with_a_lab_block():
+    pages = {block.where.partition(":")[0] for block in blocks("lab")}
+    assert pages == {Path(page).name for page in catalog.OTHER_PAGES["test_newcomer.py"]}

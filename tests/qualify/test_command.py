@@ -7,6 +7,8 @@ import os
 import signal
 import subprocess
 import sys
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -14,7 +16,7 @@ import pytest
 from tests.qualify import catalog
 from tests.qualify.collection import files_collected_only_by_name
 from tests.qualify.command import main
-from tests.qualify.record import Outcome, Record, Result
+from tests.qualify.record import Outcome, Record, Result, Tree
 from tests.qualify.schedule import Selection, batches, select, take_next
 from tests.qualify.units import Job, Suite, Unit
 from tests.support.waiting import wait_until
@@ -96,6 +98,13 @@ def checkout(tmp_path, monkeypatch):
     commit()
 
 
+def commit_change(path, text="changed\n"):
+    Path(path).parent.mkdir(parents=True, exist_ok=True)
+    with Path(path).open("a") as file:
+        file.write(text)
+    commit()
+
+
 def script(name, text="echo done", estimate_s=0, **options):
     return Unit(name, Job("toy", ("sh", "-c", text), success_pattern="done", **options), estimate_s)
 
@@ -117,7 +126,8 @@ def is_orphan_gone():
 def record_of(directory, *results):
     record = Record(directory)
     for name, outcome, day in results:
-        record.append(Result(name, outcome, f"commit{day}", f"2000-01-0{day}", 5, False, "", ""))
+        time = f"2000-01-0{day}T00:00:00Z"
+        record.append(Result(name, outcome, f"commit{day}", time, 5, False, "", ""))
     return record
 
 
@@ -184,19 +194,113 @@ def test_campaign_passes_only_if_it_succeeds_and_says_that_it_did_its_work(check
     assert len(recorded()) == 4
 
 
-def test_results_count_only_on_their_commit_and_a_repeated_failure_is_listed(checkout, capsys):
+def test_results_count_only_for_their_product_and_a_repeated_failure_is_listed(checkout, capsys):
     units = [script("flaky", "[ -e ../tried ] && echo done; touch ../tried")]
     assert [qualify(units), qualify(units), qualify(units, "--select=failed")] == [1, 1, 0]
     assert "second attempt:\n  flaky\n" in capsys.readouterr().out
     assert qualify([*units, script("new")], "--summary") == 0
     output = capsys.readouterr().out
     assert ": 1 passed, 0 failed, 0 skipped, 1 not run.\nOf those that passed, 1 failed" in output
-    commit()
+    commit_change("failoverd/cli.py")
     assert (qualify(units, "--report"), qualify(units, "--summary")) == (1, 0)
     output = capsys.readouterr().out
     assert ": 0 passed, 0 failed, 0 skipped, 1 not run.\n" in output
     assert "any commit: 1 passed" in output
     assert "Nothing was run on commit" in output
+
+
+def toy_test():
+    """Return the unit of a committed file of tests, with a script in place of pytest."""
+    (unit,) = catalog.units_of_tests({"tests/test_toy.py::test_one": ""})
+    return script("toy", files=unit.job.files)
+
+
+@pytest.mark.parametrize(
+    ("path", "stands"),
+    [
+        ("CHANGELOG.md", True),
+        ("docs/performance.md", True),
+        ("tests/test_other.py", True),
+        ("tests/support/helper.py", True),
+        ("failoverd/host_program/verbs/stop.sh", False),
+        ("failoverd/tests/notes.md", False),
+        ("requirements.lock", False),
+        ("unknown/file", False),
+        ("tests/test_toy.py", False),
+        ("docs/named.md", False),
+        ("docs/marked.md", False),
+    ],
+)
+def test_pass_stands_until_the_product_or_its_own_files_change(checkout, capsys, path, stands):
+    Path("docs").mkdir()
+    Path("docs/named.md").touch()
+    Path("docs/marked.md").write_text("<!-- run by tests/test_toy.py -->\n")
+    commit_change("tests/test_toy.py", 'block("named.md")  # See docs/performance.md.\n')
+    assert qualify([toy_test()]) == 0
+    assert " itself: 1 passed" in capsys.readouterr().out
+    commit_change(path)
+    assert qualify([toy_test()], "--report") == (0 if stands else 1)
+    assert "Nothing was run on commit" in capsys.readouterr().out
+    assert qualify([toy_test()]) == 0
+    assert len(recorded()) == (1 if stands else 2)
+
+
+def test_change_of_a_files_mode_or_of_the_command_voids_a_pass(checkout):
+    commit_change("packaging/build")
+    assert qualify([script("good")]) == 0
+    assert qualify([script("good", "echo done twice")], "--report") == 0  # It is the same commit.
+    commit()
+    assert qualify([script("good", "echo done twice")], "--report") == 1
+    assert qualify([script("good")], "--report") == 0
+    Path("packaging/build").chmod(0o755)
+    commit()
+    assert qualify([script("good")], "--report") == 1
+
+
+def test_later_failure_overrules_a_pass_with_the_same_fingerprint(checkout):
+    units = [script("good")]
+    assert qualify(units) == 0
+    record = Record(Path("../record"))
+    (result,) = record.results(units[0])
+    record.append(replace(result, outcome=Outcome.FAILED, commit="another"))
+    assert qualify(units, "--report") == 1
+
+
+def test_failure_is_repeated_on_a_new_commit_and_stays_listed(checkout, capsys):
+    units = [script("repaired", "[ -e tests/helper.py ] && echo done")]
+    assert qualify(units) == 1
+    commit_change("tests/helper.py")
+    assert qualify(units) == 0
+    assert "Of those that passed, 1 failed at an earlier attempt." in capsys.readouterr().out
+
+
+def test_failure_stays_open_until_the_unit_passes(checkout, capsys):
+    units = [script("bad", "[ -e failoverd/fix.py ] && echo done"), script("never run")]
+    assert qualify(units, "--only=bad") == 1
+    commit_change("failoverd/fix.py")
+    assert qualify(units, "--report", "--select=failed") == 1
+    assert qualify(units, "--select=failed") == 0
+    assert qualify(units, "--report", "--select=failed") == 0
+    assert capsys.readouterr().out.endswith("No unit has an open failure.\n")
+    assert qualify(units, "--report", "--select=failed", "--only=misspelled") == 2
+
+
+def test_result_without_a_fingerprint_counts_only_on_its_commit_and_has_an_age(checkout, capsys):
+    Path("../record").mkdir()
+    with Path("../record/results.jsonl").open("w") as file:
+        for name, age_days in (("newer", 1), ("older", 3)):
+            time = datetime.now(UTC) - timedelta(days=age_days)
+            fields = {
+                "unit": name, "outcome": "passed", "commit": Tree.read().commit,
+                "time": f"{time:%Y-%m-%dT%H:%M:%SZ}", "duration_s": 5, "was_retried": False,
+                "reason": "", "log": "",
+            }  # fmt: skip
+            print(json.dumps(fields), file=file)
+    units = [script("newer"), script("older")]
+    assert qualify(units, "--report") == 0
+    commit()
+    assert qualify(units, "--report") == 1
+    assert capsys.readouterr().out.endswith("is 3.0 days old: older\n")
 
 
 def test_nothing_is_recorded_for_a_tree_that_is_or_becomes_dirty(checkout, capsys):

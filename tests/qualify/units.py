@@ -19,6 +19,8 @@ class Job:
     needs_idle_machine: bool = False
     xdist_group: str = ""
     """Divides the tests of a file among several jobs."""
+    files: tuple[str, ...] = ()
+    """Its own file and the pages that it reads. A change to one voids its results."""
 
 
 @dataclass(frozen=True, slots=True)
