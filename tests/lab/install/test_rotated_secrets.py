@@ -1,4 +1,4 @@
-"""Replacing secrets as docs/operation.md says leaves a working cluster."""
+"""Replacing secrets as docs/security.md says leaves a working cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Secrets are rotated as docs/operation.md says, while the daemon runs and applications write."""
+"""Secrets are rotated as docs/security.md says, while the daemon runs and applications write."""
 
 from __future__ import annotations
 
@@ -176,7 +176,7 @@ def test_documented_rotation_disturbs_nothing_and_revokes_every_old_secret(lab):
     responders = [server.show("MainPID", "failoverd-health") for server in cluster.servers]
 
     def rotate():
-        commands = block("operation.md", "openssl rand", __file__)
+        commands = block("security.md", "openssl rand", __file__)
         print(monitor.run(["sh", "-ec", commands], timeout_s=200).stdout)  # noqa: T201
 
     # The promise is 10 s, and a loaded machine starts the daemon slowly.

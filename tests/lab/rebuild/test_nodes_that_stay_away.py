@@ -54,7 +54,7 @@ def test_old_primary_rejoins_despite_torn_lock_files(lab):
 
 @pytest.mark.systemd
 def test_standby_follows_the_primary_to_its_new_address(lab):
-    """Follow the procedure in docs/operation.md."""
+    """Follow the procedure in docs/nodes.md."""
     cluster = InstalledCluster.build(lab)
     (pg1, pg2), monitor = cluster.servers, cluster.monitor
     old_address = pg1.address
