@@ -40,21 +40,40 @@ WITHOUT_ROOT := not lab and not systemd and not campaign
 	  .cache/ansible/bin/pip install --quiet --disable-pip-version-check --require-hashes -r $<
 	@touch $@
 
-##@ Daily work
-.PHONY: help demo unit test lint types docs sim clean
+# `make` lists the first two groups, and `make help-all` every group.
+LIST_TARGETS = awk -F ':.*\#\# ' -v groups=$(1) '/^\#\#@/ { if (groups-- == 0) exit; print gap substr($$0, 5); gap = "\n" } \
+  /^[a-z%-]+:.*\#\# / { printf "  %-20s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-help: ## list the targets
-	@awk -F ':.*## ' '/^##@/ { print gap substr($$0, 5); gap = "\n" } \
-	  /^[a-z%-]+:.*## / { printf "  %-20s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+##@ The three levels of verification (docs/contributing.md)
+.PHONY: test ci qualify
+
+test: .venv/ready ## while working: the quick tests, including those on real PostgreSQL servers
+	$(BIN)/pytest $(AT_ONCE) -m '$(WITHOUT_ROOT) and not long' tests
+
+ci: .venv/ready ## before merging: everything that CI runs (root)
+	$(MAKE) --jobs 2 --output-sync system-packages types lint-ansible
+	$(MAKE) lint
+	$(BIN)/python -m compileall -q failoverd # lab hosts cannot cache bytecode
+	$(BIN)/pytest $(AT_ONCE_IN_CI) $(AGAIN) -m '$(WITHOUT_ROOT)' tests
+	$(MAKE) sim SECONDS_AT_MOST=200 # `make qualify` runs all of it
+	$(MAKE) lab AT_ONCE_IN_LAB="$(AT_ONCE_IN_LAB) $(AGAIN)"
+	$(MAKE) bench-once
+
+QUALIFY = $(BIN)/python -m tests.qualify --labs $(or $(LABS),3) $(if $(ONLY),--only $(ONLY)) \
+  $(if $(SELECT),--select $(SELECT))
+
+qualify: .venv/ready ## before a release with SELECT=cited, and nightly with MINUTES=240: what CI omits (root; LABS=3, ONLY=words, SELECT=new|failed|skipped)
+	$(BIN)/python -m compileall -q failoverd # lab hosts cannot cache bytecode
+	exec $(QUALIFY) $(if $(MINUTES),--minutes $(MINUTES)) -- $(AGAIN)
+
+##@ Daily work
+.PHONY: demo unit lint types docs sim qualify-report release clean help help-all
 
 demo: .venv/ready ## run a primary and a standby on this machine and watch a failover (FAULT=crash|hang|stop|disk)
 	$(BIN)/failoverd demo $(if $(FAULT),--fault $(FAULT))
 
 unit: .venv/ready ## run the tests that need no servers
 	$(BIN)/pytest -m '$(WITHOUT_ROOT) and not long' tests/unit tests/compatibility tests/explore
-
-test: .venv/ready ## run the quick tests, including those on real PostgreSQL servers (no root)
-	$(BIN)/pytest $(AT_ONCE) -m '$(WITHOUT_ROOT) and not long' tests
 
 lint: .venv/ready ## check formatting, lint rules, import rules and shell scripts
 	$(BIN)/ruff format --check .
@@ -75,11 +94,23 @@ docs: .venv/ready ## regenerate the generated pages in docs/
 sim: .venv/ready ## run all simulator scenarios, a thousand random seeds and the model check (up to half an hour; SECONDS_AT_MOST)
 	$(BIN)/python -m tests.sim.campaign --scenarios --explore --seeds $(or $(SEEDS),1000) --seconds $(or $(SECONDS_AT_MOST),86400)
 
+qualify-report: .venv/ready ## print how much of `make qualify` has passed, and run nothing (ONLY, SELECT)
+	$(QUALIFY) --report
+
+release: .venv/ready ## build the packages from a clean tree, twice, into dist/VERSION, and say how much of `make qualify` was run
+	PYTHON= packaging/release
+
 clean: ## remove the virtual environment and caches
 	rm -rf .venv .mypy_cache .ruff_cache .pytest_cache .cache
 
-##@ Before merging
-.PHONY: system-packages lint-ansible lab explore mutations ci
+help: ## list these targets
+	@$(call LIST_TARGETS,2)
+
+help-all: ## list every target, including those for single features, campaigns and benchmarks
+	@$(call LIST_TARGETS,-1)
+
+##@ The lab, the explorer and the mutations
+.PHONY: system-packages lint-ansible lab explore mutations
 
 system-packages: ## install the system packages that the lab needs (Debian; root)
 	./tests/lab/install-packages
@@ -99,15 +130,6 @@ explore: .venv/ready ## check every event in every state of a small cluster mode
 
 mutations: .venv/ready ## inject one defect at a time into decisions, effects and scripts; fails if one is neither detected nor explained
 	$(BIN)/python -m tests.sim.mutations.mutate --simulator --explore --unit --every 3 --seeds $(or $(SEEDS),60) --limit 12
-
-ci: .venv/ready ## run everything that CI runs (root)
-	$(MAKE) --jobs 2 --output-sync system-packages types lint-ansible
-	$(MAKE) lint
-	$(BIN)/python -m compileall -q failoverd # lab hosts cannot cache bytecode
-	$(BIN)/pytest $(AT_ONCE_IN_CI) $(AGAIN) -m '$(WITHOUT_ROOT)' tests
-	$(MAKE) sim SECONDS_AT_MOST=200 # `make qualify` runs all of it
-	$(MAKE) lab AT_ONCE_IN_LAB="$(AT_ONCE_IN_LAB) $(AGAIN)"
-	$(MAKE) bench-once
 
 ##@ Start gates, restarts and the dead-man switch
 .PHONY: unattended safeguards harm long-run year harsh-storms ways-out bench-storms-mix
@@ -279,21 +301,8 @@ bench-scale-once: .venv/ready ## smoke test of bench-scale with one and ten clus
 bench-once: .venv/ready ## smoke test of the failover benchmark with one trial; writes nothing (root)
 	$(BIN)/python -m bench.failover --trials 1 --faults crash --without-patroni
 
-##@ Releases
-.PHONY: qualify qualify-report release package package-test audit lock
-
-QUALIFY = $(BIN)/python -m tests.qualify --labs $(or $(LABS),3) $(if $(ONLY),--only $(ONLY)) \
-  $(if $(SELECT),--select $(SELECT))
-
-qualify: .venv/ready ## run every test and campaign that CI omits; resumable (root; MINUTES, LABS=3, ONLY=words, SELECT=new|failed|skipped|cited)
-	$(BIN)/python -m compileall -q failoverd # lab hosts cannot cache bytecode
-	exec $(QUALIFY) $(if $(MINUTES),--minutes $(MINUTES)) -- $(AGAIN)
-
-qualify-report: .venv/ready ## print how much of that has passed, and run nothing (ONLY, SELECT)
-	$(QUALIFY) --report
-
-release: .venv/ready ## build the packages from a clean tree, twice, into dist/VERSION, and say how much of `make qualify` was run
-	PYTHON= packaging/release
+##@ Packages and dependencies
+.PHONY: package package-test audit lock
 
 package: .venv/ready ## build the wheel, source archive, Debian package and RPM into dist/
 	packaging/build

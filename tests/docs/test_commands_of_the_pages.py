@@ -125,11 +125,18 @@ def test_documented_make_targets_exist():
             assert set(command.split()) <= targets, f"{page.name}: make {command}"
 
 
-def test_make_lists_every_target_with_the_daily_ones_first():
+def targets_listed_by(*arguments):
+    output = subprocess.check_output(["make", "--silent", *arguments], cwd=ROOT, text=True)
+    return re.findall(r"^  (\S+)", output, re.MULTILINE)
+
+
+def test_make_lists_at_most_15_targets_and_the_three_levels_first():
+    listed = targets_listed_by()
+    assert listed[:3] == ["test", "ci", "qualify"]
+    assert "help-all" in listed
+    assert len(listed) <= 15
+
+
+def test_make_help_all_lists_every_target():
     targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)
-    output = subprocess.check_output(["make", "--no-print-directory"], cwd=ROOT, text=True)
-    listed = re.findall(r"^  (\S+)", output, re.MULTILINE)
-    assert [target for target in listed if "%" not in target] == targets
-    title, *daily = output.partition("\n\n")[0].splitlines()
-    assert title == "Daily work"
-    assert len(daily) < 10
+    assert [target for target in targets_listed_by("help-all") if "%" not in target] == targets

@@ -17,7 +17,7 @@ RECIPES = dict(
 )
 TOOLS = {
     "help", "demo", "docs", "clean", "system-packages", "qualify", "qualify-report", "release",
-    "package", "audit", "lock",
+    "package", "audit", "lock", "help-all",
 }  # fmt: skip
 ONLY_PYTEST = {
     "unit", "test", "unattended", "safeguards", "harm", "year", "lab-%", "keeper", "slots", "sites",
