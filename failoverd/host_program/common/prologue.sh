@@ -191,10 +191,19 @@ SET_SESSION="select count(set_config(name, value, false)) as own from (values ('
 	('idle_session_timeout', '0'), ('lc_messages', 'C')) as own(name, value) where current_setting(name, true) is not null
 	and (name <> 'lc_messages' or current_setting('is_superuser') = 'on') \\gset"
 
+# Set NO_TRIGGERS to the option that skips login event triggers, which exist from version 17. One that
+# writes would wait for a synchronous standby before any SET could run.
+choose_trigger_option() {
+	NO_TRIGGERS=
+	{ read -r server_major <"$FD_data_dir/PG_VERSION" && [ "$server_major" -ge 17 ]; } 2>/dev/null || return 0
+	NO_TRIGGERS='-c event_triggers=off'
+}
+
 # run_psql PREFIX SECONDS ARGUMENT...: run psql as the data directory's owner over the Unix socket.
 # PREFIX is a wrapper command such as `timeout`. SECONDS is the statement timeout; 0 disables it.
 run_psql() {
-	words=$1 session="dbname=postgres application_name=failoverd-host connect_timeout=${CONNECT_SECONDS:-2} options='$SESSION -c statement_timeout=${2}s'"
+	choose_trigger_option
+	words=$1 session="dbname=postgres application_name=failoverd-host connect_timeout=${CONNECT_SECONDS:-2} options='$SESSION $NO_TRIGGERS -c statement_timeout=${2}s'"
 	shift 2
 	# shellcheck disable=SC2086 # split the command prefix into words
 	$words $FD_become "$FD_bin_dir/psql" -X -q -A -t -h "$FD_socket_dir" -p "$FD_port" -U "$FD_superuser" -d "$session" "$@"

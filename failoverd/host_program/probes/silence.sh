@@ -14,7 +14,8 @@ say_why_silent() {
 	# Most catalogs belong to one database, so a login to another can name the lock. If that one waits
 	# too, its title keeps the next from being tried.
 	case $logins in *authentication* | *'template1 [local]'*) return 0 ;; esac
-	run_psql 'timeout -k 1 0.5' 1 -d "dbname=template1 application_name=failoverd-host options='$SESSION'" -f - 2>/dev/null <<'END'
+	choose_trigger_option
+	run_psql 'timeout -k 1 0.5' 1 -d "dbname=template1 application_name=failoverd-host options='$SESSION $NO_TRIGGERS'" -f - 2>/dev/null <<'END'
 select 'lock_wait=' || row_to_json(result)::text from (@LOCK_WAIT@) result
 END
 }

@@ -22,7 +22,8 @@ print_session_settings() {
 # run_describing_queries SECONDS: run the queries on standard input, continuing after errors.
 run_describing_queries() {
 	await_earlier_login 2 || return 124
-	run_psql "timeout -k 1 $1" 3 -d "dbname=postgres application_name=failoverd-host connect_timeout=10 options='-c lock_timeout=$LOCK_TIMEOUT_MS'" \
+	choose_trigger_option
+	run_psql "timeout -k 1 $1" 3 -d "dbname=postgres application_name=failoverd-host connect_timeout=10 options='-c lock_timeout=$LOCK_TIMEOUT_MS $NO_TRIGGERS'" \
 		-v VERBOSITY=terse -f - 2>&1
 }
 
@@ -33,7 +34,8 @@ select 'secret_settings=' || encode(textsend(json_build_object(
                 from pg_settings),
   'overridden', array(select split_part(unnest(setconfig), '=', 1) from pg_db_role_setting
                        where setrole in (0, (select oid from pg_roles where rolname = session_user))
-                         and setdatabase in (0, (select oid from pg_database where datname = current_database()))),
+                         and setdatabase in (0, (select oid from pg_database where datname = current_database()))
+                      union all select name from pg_settings where name = 'event_triggers' and source = 'client'),
   'own_slot_limit', btrim(pg_read_file('max_slot_wal_keep_size.record', 0, 20, true), chr(10)),
   'altered', array(select name from pg_file_settings where sourcefile like '%/postgresql.auto.conf' and name is not null),
   'files', (select json_agg(json_build_array(name, setting, applied, error is not null,

@@ -23,7 +23,15 @@ sql() { PGOPTIONS='-c search_path=pg_catalog,pg_temp -c client_min_messages=erro
 
 # Keep the database's search_path, which event triggers may need. The grants use qualified names.
 run_sql() {
-	PGOPTIONS="${PGOPTIONS-} ${session_options-}" as_owner "$bin_dir/psql" -XAtq -v ON_ERROR_STOP=1 -v SHOW_CONTEXT=never -h "$socket_dir" -p "$port" -U "$superuser" -d postgres "$@"
+	PGOPTIONS="${PGOPTIONS-} ${session_options-} $(print_trigger_option)" as_owner "$bin_dir/psql" -XAtq -v ON_ERROR_STOP=1 -v SHOW_CONTEXT=never -h "$socket_dir" -p "$port" -U "$superuser" -d postgres "$@"
+}
+
+# Print the option that skips login event triggers, which exist from version 17. One that writes would
+# wait for a synchronous standby. The grants wait for none, and their DDL must reach the triggers.
+print_trigger_option() {
+	case ${session_options-} in *synchronous_commit=*) return 0 ;; esac
+	{ read -r server_major <"${data_dir-}/PG_VERSION" && [ "$server_major" -ge 17 ]; } 2>/dev/null || return 0
+	printf '%s' '-c event_triggers=off'
 }
 
 # await_reload QUERY: wait until the query is true. A reload is asynchronous, and reports no error.
@@ -55,7 +63,7 @@ is_unused() (
 	paths=$(cd "$1" && find base global pg_tblspc ! -name 2613 -o -size +0) || exit 1
 	printf '%s\n' "$paths" | awk -F / '$NF + 0 >= 16384 || $NF == "2613" { exit 1 }' || exit 1
 	is_running "$1" || exit 0
-	port=$(sed -n 4p "$1/postmaster.pid") socket_dir=$(sed -n 5p "$1/postmaster.pid")
+	data_dir=$1 port=$(sed -n 4p "$1/postmaster.pid") socket_dir=$(sed -n 5p "$1/postmaster.pid")
 	for database in postgres template1; do
 		[ "$(sql -d "$database" -c "select max(oid) < 16384 from (select oid from pg_roles union all select oid from pg_class
 			union all select oid from pg_proc union all select oid from pg_namespace

@@ -115,6 +115,8 @@ async def test_libpq_environment_variables_are_ignored(pair, monkeypatch):
 
 async def test_server_error_is_reported_as_the_reason(primary):
     postgres.sql(primary, "create role ordinary login;")
+    if primary.binaries.major >= 17:  # Otherwise the login would fail, and not the statement.
+        postgres.sql(primary, "grant set on parameter event_triggers to ordinary;")
     refused = await host_client(primary).act("slots", slots="pg2", superuser="ordinary")
     assert refused.field("reason").startswith("psql: ERROR:  permission denied")
     unknown_role = await host_client(primary).act("slots", slots="a", superuser="nobody_there")
