@@ -117,8 +117,10 @@ def gate_status(answer: HostAnswer) -> GateStatus | None:
     lacks_shutdown_unit = answer.field("lacks_shutdown_unit") == "yes"
     tunnels = tuple(sorted(set(answer.fields.get("unordered_tunnel", ()))))
     return GateStatus(
-        state, is_attached, problem, is_current, lacks_watcher, lacks_shutdown_unit, tunnels
-    )
+        state, is_attached, problem, is_current, lacks_watcher, lacks_shutdown_unit, tunnels,
+        unknown_tunnels=tuple(sorted(set(answer.fields.get("unknown_tunnel", ())))),
+        shutdown_unit=answer.field("shutdown_unit"),
+    )  # fmt: skip
 
 
 def host_readiness(

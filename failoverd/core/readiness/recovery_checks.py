@@ -58,7 +58,9 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
             here(INSTALL_GATE, "this restarts no server"),
         )
     if gate.is_attached:
-        return passes("the unit or script that starts PostgreSQL runs the start gate")
+        return _unknown_tunnels(node, gate) or passes(
+            "the unit or script that starts PostgreSQL runs the start gate"
+        )
     install = here(
         INSTALL_GATE,
         "this asks for confirmation; see docs/dead-man.md for the costs",
@@ -87,6 +89,22 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
         )
         return warns(decisions.NO_GATE, message, here(INSTALL_GATE, note))
     return warns(decisions.NO_GATE, message, install)
+
+
+def _unknown_tunnels(node: NodeName, gate: GateStatus) -> Check | None:
+    """Warn if the cluster uses a tunnel whose unit `setup` does not know, and so cannot order."""
+    if not gate.unknown_tunnels:
+        return None
+    return warns(
+        decisions.TUNNEL_STOPS_FIRST,
+        f"SSH or replication goes through {listed(gate.unknown_tunnels)}, and a shutdown may stop"
+        " that tunnel before the switchover",
+        as_root(
+            node,
+            f"systemctl edit {shell_word(gate.shutdown_unit)}",
+            "under [Unit], add After= with the unit that runs the tunnel",
+        ),
+    )
 
 
 def logind(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:

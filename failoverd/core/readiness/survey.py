@@ -193,6 +193,10 @@ class GateStatus:
     """Whether systemd starts the server, but would not announce a shutdown of the host."""
     unordered_tunnels: tuple[str, ...] = ()
     """The units of VPN tunnels that a shutdown would stop before its switchover."""
+    unknown_tunnels: tuple[str, ...] = ()
+    """The tunnel interfaces that carry SSH or replication, and belong to no known unit."""
+    shutdown_unit: str = ""
+    """The unit that announces a shutdown. It is reported only with `unknown_tunnels`."""
 
 
 @dataclass(frozen=True, slots=True)

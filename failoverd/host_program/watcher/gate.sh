@@ -131,7 +131,54 @@ announces_shutdown() {
 		for tunnel in $(list_tunnel_units); do
 			grep -q -F -e " $tunnel" "/etc/systemd/system/$name" || say unordered_tunnel "$tunnel"
 		done
+		# Only the operator knows the unit of another tunnel, and orders it in a drop-in.
+		set +f
+		grep -q -s '^After=.' "/etc/systemd/system/$name.d"/*.conf || say_unknown_tunnels "$name"
 	)
+}
+
+# say_unknown_tunnels SHUTDOWN_UNIT: report each tunnel interface that carries the route to the SSH
+# client or to a replication peer, unless a known unit can have created it.
+say_unknown_tunnels() {
+	set -f
+	known_units=$(list_tunnel_units) interfaces=' '
+	for entry in $(timeout -k 1 2 ip -d -o link show 2>/dev/null |
+		sed -n -E 's/^[0-9]+: ([A-Za-z0-9_.-]+)[:@].*\\ +(tun|wireguard|xfrm|vti6?|ovpn|ovpn-dco)( .*)?$/\2:\1/p'); do
+		is_known_tunnel "${entry%:*}" "${entry#*:}" "$known_units" || interfaces="$interfaces${entry#*:} "
+	done
+	[ "$interfaces" != ' ' ] || return 0
+	for route_address in $(print_cluster_addresses); do
+		interface=$(timeout -k 1 2 ip -o route get "$route_address" 2>/dev/null | sed -n 's/.* dev \([^ ]*\).*/\1/p')
+		case $interfaces in *" $interface "*) say unknown_tunnel "$interface" shutdown_unit "$1" ;; esac
+	done
+}
+
+# is_known_tunnel KIND INTERFACE UNITS: succeed if one of those units can have created the interface.
+# Only root could find out which process holds it.
+is_known_tunnel() {
+	for known_unit in $3; do
+		case $1:$2:$known_unit in
+		*:"wg-quick@$2.service" | *:tailscale*:tailscaled.* | *:wt*:netbird.* | *:zt*:zerotier-one.*) return 0 ;;
+		tun:*:openvpn* | ovpn*:*:openvpn* | tun:*:tinc@* | tun:*:nebula*) return 0 ;;
+		xfrm:*:strongswan* | xfrm:*:ipsec.* | vti*:*:strongswan* | vti*:*:ipsec.*) return 0 ;;
+		esac
+	done
+	return 1
+}
+
+# Print the addresses of the SSH client, and of this server's WAL receivers and its upstream.
+print_cluster_addresses() {
+	ssh_connection=${SSH_CONNECTION-}
+	printf '%s\n' "${ssh_connection%% *}"
+	replication_hosts=$(echo 'select host(client_addr) from pg_stat_replication where replay_lsn is not null
+		union select sender_host from pg_stat_wal_receiver' | sql 2) || return 0
+	for replication_host in $replication_hosts; do
+		case $replication_host in
+		*:*) echo "$replication_host" ;;
+		*[!0-9.]*) timeout -k 1 1 getent ahosts "$replication_host" 2>/dev/null </dev/null | sed -n '1s/ .*//p' ;;
+		*) echo "$replication_host" ;;
+		esac
+	done
 }
 
 # Report whether the gate is installed and on the start path. Changes nothing.

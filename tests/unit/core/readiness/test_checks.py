@@ -93,6 +93,9 @@ REFUSED = Verification(Reach.FAILED, "it reaches no server")
 DEAF = RedirectProblem("it would not answer", (here("listen"),), PG2)
 BEHIND = RedirectProblem("ns2 is behind", (here("send NOTIFY"),), is_certain=False)
 NO_GATE = GateStatus("none", problem="the start gate is not installed")
+UNKNOWN_TUNNEL = GateStatus(
+    "closed", True, unknown_tunnels=("vpn0",), shutdown_unit="failoverd-shutdown-postgresql.service"
+)
 BYPASSED = GateStatus("closed", problem="the running server bypasses the start gate")
 
 
@@ -429,6 +432,8 @@ BROKEN = [
      "/etc/etcd.crt has expired", "replace /etc/etcd.crt"),
     ("start_gate", of_host(PG1, start_gate=GateStatus()), WARN, "too old to restart",
      "failoverd setup --start-gate"),
+    ("start_gate", of_host(PG1, start_gate=UNKNOWN_TUNNEL), WARN, "goes through vpn0",
+     "systemctl edit failoverd-shutdown-postgresql.service"),
     ("start_gate", of_host(PG2, start_gate=NO_GATE), WARN, "not installed: if this node is",
      "failoverd setup --start-gate"),
     ("start_gate", of_host(PG2, start_gate=NO_GATE, user="root"), WARN, "not installed",
