@@ -21,6 +21,9 @@ CREATED = "reserved"
 RETAINING_SLOT = "failoverd_consumers"
 """The slot with which a standby retains the WAL that the primary's consumers still need."""
 
+_NEVER_INHERITED = (RETAINING_SLOT, "pg_conflict_detection")
+"""From version 19, a subscriber creates the second one itself, and reserves its name."""
+
 
 def retaining_slot(standby: ServerFacts) -> Slot | None:
     """Return the standby's `RETAINING_SLOT`, unless it is missing or has been invalidated."""
@@ -39,14 +42,15 @@ def is_consumer_slot(slot: Slot, memory: Memory, nodes: Collection[NodeName]) ->
     """Return whether a slot is a physical one of something other than a node. It may be lost."""
     if slot.logical or not SLOT_NAME.fullmatch(slot.name):
         return False
-    return slot.name not in (*map(slot_name, nodes), *memory.custom_slots.values(), RETAINING_SLOT)
+    of_nodes = (*map(slot_name, nodes), *memory.custom_slots.values())
+    return slot.name not in (*of_nodes, *_NEVER_INHERITED)
 
 
 def slots_to_inherit(memory: Memory) -> tuple[Slot, ...]:
     """Return the primary's slots, and the physical ones that it should have inherited itself."""
     usable = (slot for slot in memory.slots_owed if not (slot.logical or slot.wal_status == LOST))
     owed = {slot.name: replace(slot, wal_status="") for slot in usable}
-    own = (slot for slot in memory.slots if slot.name not in (*owed, RETAINING_SLOT))
+    own = (slot for slot in memory.slots if slot.name not in (*owed, *_NEVER_INHERITED))
     return (*own, *owed.values())
 
 

@@ -6,6 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from failoverd.core.diagnosis.consumer_slots import consumer_slots, slots_to_inherit
+from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import GateState, Sender, Slot
 from failoverd.core.facts.reserved_names import slot_name
 from failoverd.core.policy import Mode
@@ -122,3 +124,9 @@ def test_observing_daemon_stops_waiting_for_a_slot_that_is_dropped():
     cluster.policy = replace(cluster.policy, mode=Mode.OBSERVE)
     assert problems_with(cluster, AWAY) == AWAITED
     assert problems_with(cluster) == []
+
+
+def test_slot_for_conflict_detection_is_neither_a_consumers_nor_inherited():
+    memory = Memory(slots=(Slot("pg_conflict_detection", True, "", None),))
+    assert consumer_slots(memory.slots, memory, ()) == ()
+    assert slots_to_inherit(memory) == ()
