@@ -114,6 +114,9 @@ say_trial_start() {
 	done
 	next_setting ssl_passphrase_command
 	[ "$VALUE" != true ] || set -- "$@" -c ssl=off # that command may prompt a person
+	# The paths in pg_hosts.conf (version 19) may be relative to the data directory, and no option moves them.
+	next_setting ssl_sni
+	case $VALUE in [Oo][Nn] | [TtYy1]*) set -- "$@" -c ssl=off ;; esac
 	read -r major <"$DATA/PG_VERSION"
 	if [ "$major" -ge 15 ]; then
 		set -- -C shared_memory_size "$@"

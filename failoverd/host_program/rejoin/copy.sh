@@ -275,7 +275,7 @@ finish_staging() {
 # Replace a restored backup's configuration files with the primary's current ones, because the backup
 # may predate access rules or settings that a standby needs. If that fails, the backup's files stay.
 refresh_configuration() {
-	for name in postgresql.conf postgresql.auto.conf pg_hba.conf pg_ident.conf; do
+	for name in postgresql.conf postgresql.auto.conf pg_hba.conf pg_ident.conf pg_hosts.conf; do
 		{ [ -f "$STAGED/$name" ] && [ ! -L "$STAGED/$name" ]; } || continue
 		# shellcheck disable=SC2086 # split the command prefix into words
 		encoded=$(timeout -k 1 20 $FD_become "$FD_bin_dir/psql" -X -A -t -w -d "$(source_conninfo)" \

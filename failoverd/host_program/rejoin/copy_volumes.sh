@@ -212,7 +212,7 @@ move_entry_out() { ! is_replaced "$1" || mv "$1" "$old/"; }
 
 # Make the old data directory usable for inspection, but only as a standby.
 keep_old_settings() {
-	for name in postgresql.conf postgresql.auto.conf pg_hba.conf pg_ident.conf; do
+	for name in postgresql.conf postgresql.auto.conf pg_hba.conf pg_ident.conf pg_hosts.conf; do
 		{ cp -p "$PLACE/$name" "$old/$name.new" && put_in_place "$old/$name.new" "$old/$name"; } 2>/dev/null || :
 	done
 	true >>"$old/standby.signal" && owned "$old/standby.signal"

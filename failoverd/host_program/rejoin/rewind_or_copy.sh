@@ -154,7 +154,7 @@ keep_passfile() {
 # its configuration, certificates or logs. A rewind or a copy would replace it with the source's.
 is_of_this_node() {
 	case $1 in
-	pg_hba.conf | pg_ident.conf | pg_log) ;;
+	pg_hba.conf | pg_ident.conf | pg_hosts.conf | pg_log) ;;
 	'*' | '.[!.]*' | lost+found | pgsql_tmp.* | PG_VERSION | base | global | pg_* | backup_label* | tablespace_map* | backup_manifest* | \
 		postmaster.* | *.signal | failoverd.* | current_logfiles* | promote | fallback_promote | logrotate) return 1 ;;
 	esac

@@ -61,7 +61,7 @@ try_new_start() {
 	# shellcheck disable=SC2034 # say_trial_start reads it
 	TRIAL_SETTINGS=$1/postgresql.auto.conf NEXT_SETTINGS="hba_error=${LINE_END}in_recovery=true"
 	for name in ssl_cert_file ssl_key_file ssl_ca_file ssl_crl_file ssl_crl_dir ssl_dh_params_file huge_pages port \
-		unix_socket_directories logging_collector log_directory listen_addresses; do
+		unix_socket_directories logging_collector log_directory listen_addresses ssl_sni; do
 		NEXT_SETTINGS=$NEXT_SETTINGS$LINE_END$name=$(value_in "$1" "$name" 2>/dev/null)
 	done
 	[ -z "$(value_in "$1" ssl_passphrase_command)" ] || NEXT_SETTINGS=$NEXT_SETTINGS${LINE_END}ssl_passphrase_command=true

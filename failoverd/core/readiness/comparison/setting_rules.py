@@ -244,8 +244,8 @@ _REFUSED_BY_SET = {
     "primary_conninfo|primary_slot_name|synchronous_standby_names|synchronized_standby_slots"
     "|recovery_target.*|promote_trigger_file|hot_standby":
         "failoverd manages or relies on this setting, which depends on each node's role",
-    "port|unix_socket_directories|cluster_name|data_directory|(config|hba|ident|external_pid)_file"
-    "|recovery_min_apply_delay|listen_addresses":
+    "port|unix_socket_directories|cluster_name|data_directory"
+    "|(config|hba|ident|hosts|external_pid)_file|recovery_min_apply_delay|listen_addresses":
         "each node has its own value, so change it on that node",
     "include(_dir|_if_exists)?|role|seed|session_authorization"
     "|transaction_(read_only|isolation|deferrable)":

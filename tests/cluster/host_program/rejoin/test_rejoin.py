@@ -534,6 +534,8 @@ def with_files_of_its_own(server):
 async def test_rejoin_preserves_node_specific_files(pair, method):
     for server in (pair.old, pair.new):
         with_files_of_its_own(server)
+        (server.data_dir / "pg_hosts.conf").write_text(f"# {server.name}")
+        chown_to_server_user(server.data_dir / "pg_hosts.conf")
     (pair.new.data_dir / "backup").chmod(0o444)  # the source must be readable
     pair.diverge()
     postgres.kill(pair.old)
@@ -543,6 +545,7 @@ async def test_rejoin_preserves_node_specific_files(pair, method):
     assert finished.field("method") == {"auto": "rewind", "copy": "copy"}[method]
     data = pair.old.data_dir
     assert (data / "of this node" / "name").read_text() == "pg1"
+    assert (data / "pg_hosts.conf").read_text() == "# pg1"
     assert not (data / "only on pg2").exists()
     assert (data / "only on pg1").exists()
     assert (data / "backup").stat().st_mode & 0o777 == 0
