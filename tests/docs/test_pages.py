@@ -11,6 +11,7 @@ from failoverd.api.commands import COMMANDS
 from failoverd.cli.main import cli
 from failoverd.config.load import schema
 from failoverd.core.diagnosis.diagnosis import Diagnosis
+from failoverd.core.facts.versions import NEWEST_MAJOR, OLDEST_MAJOR
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.states import BlockReason, StateName
 from failoverd.daemon.notifications.notices import NoticeKind
@@ -198,3 +199,9 @@ def test_links_in_the_changelog_and_earlier_releases_still_work():
     assert [
         link for link in LINK.findall(changelog.read_text()) if is_broken(changelog, *link)
     ] == []
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/systems.md"])
+def test_documented_range_of_postgresql_versions_is_the_supported_one(page):
+    ranges = re.findall(r"PostgreSQL\s+(\d+)\s+to\s+(\d+)", (ROOT / page).read_text())
+    assert set(ranges) == {(str(OLDEST_MAJOR), str(NEWEST_MAJOR))}
