@@ -188,6 +188,9 @@ RELEASED_LINKS = """
     redirect.md#verification rehearsals.md rejoin.md restarts.md rolling-restart.md salvage.md
     security.md several-daemons.md start-gate.md states.md switchover.md
     switchover.md#wal-consumers
+    dead-man.md#while-failoverd-is-away operation.md#changing-the-configuration
+    operation.md#replacing-secrets recovery.md#data-that-the-new-primary-lacks
+    removing-settings.md setup-owns.md templates.md
 """
 """What the messages, deployment files and changelogs of earlier releases link to, except alerts."""
 
