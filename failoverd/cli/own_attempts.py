@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from failoverd.cli.context import Context, exit_refused
+from failoverd.cli.context import Context, exit_refused, offer_of
 from failoverd.cli.following import is_retrying
 from failoverd.cli.waiting import now_s, polls
 from failoverd.observability.documents import Status
@@ -23,12 +23,15 @@ def act_between_attempts(obj: Context, verb: str, body: dict[str, Any], accepted
 
     is_announced = False
     # The interval must stay short, because a blocked failover may be retried after a second.
-    for (sent_at, answer), _ in polls(send, OWN_ATTEMPT_S):
+    for (sent_at, answer), waited_s in polls(send, OWN_ATTEMPT_S):
         if answer["ok"]:
             click.echo(accepted)
             return sent_at
         now = obj.status()
         if not (now["state"] in ATTEMPTS or is_retrying(now)):
+            offer = offer_of(now, verb, body)
+            if offer and not offer["needless_because"] and waited_s < PROBED_WITHIN_S:
+                continue
             break
         if not is_announced:
             click.echo(_WAITING_FOR_ATTEMPT)
@@ -50,6 +53,8 @@ def status_between_attempts(obj: Context) -> Status:
 
 _WAITING_FOR_ATTEMPT = "failoverd is in the middle of a failover attempt. Waiting for the result."
 ATTEMPTS = frozenset({"fencing", "electing", "salvaging", "promoting", "confirming", "reverting"})
+PROBED_WITHIN_S = 4.0
+"""How long a refused step is repeated, because the probes may not show the one before it yet."""
 OWN_ATTEMPT_S = 120.0
 """How long a command waits for the daemon's own failover attempt to end before it gives up.
 

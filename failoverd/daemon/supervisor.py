@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Protocol
 
 from failoverd import clock
-from failoverd.core.commands.operator_commands import command_refusal
+from failoverd.core.commands.operator_commands import ENDS_OUTAGE, command_refusal
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import ClusterView, NodeReport
 from failoverd.core.facts.dead_man import HostClockReading, Phase
@@ -302,6 +302,9 @@ class Supervisor:
         """Apply a command. Return None once it is journaled, or the refusal reason."""
         if self._journaled.leads:
             refusal = command_refusal(self.machine, command, self.policy)
+            if refusal is None and isinstance(command, ENDS_OUTAGE):
+                for node in self.nodes.values():  # The operator may just have repaired a login.
+                    node.host.end_login_pause()
             if refusal is not None or await self._step(command, group):
                 return refusal
         if self._journaled.leads:

@@ -277,6 +277,9 @@ class Host(abc.ABC):
     def open_ahead(self, timeout_s: float) -> None:  # noqa: B027  # optional for subclasses
         """Open a shell in advance for the next call with this timeout, if that saves time."""
 
+    def end_login_pause(self) -> None:  # noqa: B027  # optional for subclasses
+        """Let the next call try a login, although the last ones were refused."""
+
     def log_in_again(self) -> None:  # noqa: B027  # optional for subclasses
         """Make the next call use a new login. Calls in progress continue."""
 

@@ -388,6 +388,15 @@ class SshHost(Host):
     def log_in_again(self) -> None:
         _drop(self._open)
 
+    def end_login_pause(self) -> None:
+        if (last := self._refusals.get(self._login)) is not None:
+            self._refusals[self._login] = _Refusal(last.error, self._monotonic(), last.files)
+
+    @property
+    def _login(self) -> tuple[str, int, str, Path, Path]:
+        ssh = self._address.ssh
+        return self._address.host, ssh.port, ssh.user, ssh.key, ssh.host_keys
+
     async def _renew_connections(self) -> None:
         """Replace the connections that are old, or were opened with a key that has been replaced.
 
@@ -474,8 +483,7 @@ class SshHost(Host):
         the host, so that sshd does not block this address. A change to the key or the known hosts
         file ends that pause.
         """
-        ssh = self._address.ssh
-        login = (self._address.host, ssh.port, ssh.user, ssh.key, ssh.host_keys)
+        ssh, login = self._address.ssh, self._login
         last, files = self._refusals.get(login), _modification_times(ssh)
         if last is not None and self._monotonic() < last.paused_until and files == last.files:
             raise last.error.with_traceback(None)

@@ -60,6 +60,14 @@ from failoverd.core.state.states import (
     Watching,
 )
 
+ENDS_OUTAGE = (
+    events.OperatorFailover,
+    events.OperatorVouches,
+    events.OperatorUnfences,
+    events.OperatorRejoins,
+)
+"""The commands with which an operator brings the writes back."""
+
 
 def command_refusal(machine: Machine, command: events.Command, policy: Policy) -> str | None:
     """Return why a command is refused and what to do instead, or None if it is accepted."""
@@ -76,13 +84,7 @@ def _unchecked_refusal(machine: Machine, command: events.Command, policy: Policy
 
 def _as_commanded(machine: Machine, command: events.Command, policy: Policy) -> Machine:
     """Return the state to which a command applies. Those that end an outage need no journal."""
-    ends_outage = (
-        events.OperatorFailover,
-        events.OperatorVouches,
-        events.OperatorUnfences,
-        events.OperatorRejoins,
-    )
-    return with_presumed_primary(machine, policy) if isinstance(command, ends_outage) else machine
+    return with_presumed_primary(machine, policy) if isinstance(command, ENDS_OUTAGE) else machine
 
 
 def apply_command(machine: Machine, command: events.Command, now: Now, policy: Policy) -> Applied:

@@ -357,6 +357,19 @@ async def test_refused_login_is_not_retried_faster_than_sshd_tolerates(sshd, key
     assert (keys.directory / "sshd.log").read_text().count("authenticating user") == 2
 
 
+async def test_repaired_login_is_tried_at_once_on_request(sshd, keys):
+    authorized = keys.authorized.read_text()
+    keys.authorized.write_text("")
+    host = ssh.SshHost("pg1", keys.address(sshd.port), lambda: 100.0)
+    for _ in range(2):
+        await host.call("reach", REACH, timeout_s=10)
+    keys.authorized.write_text(authorized)
+    assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.MISCONFIGURED
+    host.end_login_pause()
+    assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
+    await host.close()
+
+
 class PoolOfOne:
     """Three hosts that share a pool for one idle connection, on a clock that the test advances."""
 

@@ -108,6 +108,8 @@ def type_command(d: Daemon, line: str, *, dry_run: bool = False) -> Command | st
         stack.enter_context(contextlib.redirect_stderr(output))
         stack.enter_context(patch("failoverd.api.commands.clock", clock))
         stack.enter_context(patch("failoverd.cli.waiting.time", time))
+        if dry_run:  # The refusal of a step must not pass for a wait.
+            stack.enter_context(patch("failoverd.cli.own_attempts.PROBED_WITHIN_S", 0.0))
         try:
             # Use the CLI's own settings, because click caches the first help option it creates.
             settings = {**cli.context_settings, "obj": SimulatedContext(d, submit)}

@@ -113,6 +113,16 @@ def test_confirmation_is_refused_if_the_primary_has_come_back():
     assert typed(daemon.sees(healthy(), streaming()), "confirm-fenced pg1 --reason off")[0] == 1
 
 
+def test_step_waits_until_the_probes_show_that_a_host_was_powered_off():
+    def powered_off_in_the_round(name, at):
+        return replace(dead()(name, at), host=gone()(name, at).host)
+
+    daemon = offering(pair(), "unfence pg1", dead(), gone()).sees(dead(), powered_off_in_the_round)
+    stays = typed(daemon, "unfence pg1", lambda: daemon.sees(dead(), powered_off_in_the_round))
+    assert "too slow" in stays[1]
+    assert "Accepted" in typed(daemon, "unfence pg1", lambda: daemon.sees(dead(), gone()))[1]
+
+
 def test_unfence_succeeds_if_the_primary_has_come_back():
     daemon = offering(pair(), "unfence pg1", dead(), gone())
     daemon.sees(healthy(), streaming()).sees(healthy(), streaming())
