@@ -1,7 +1,7 @@
 # Example configuration with every key, at its default if it has one. See docs/configuration.md.
 # Durations: 250ms, 5s, 10min, 1h. Sizes: 64kB, 16MB, 1GB. Only `nodes` is required.
 # If bin_dir or data_dir is omitted, the installation is detected from the running server.
-templated: []                           # config.yaml, pg_hba.conf: files that failoverd never edits (docs/templates.md)
+templated: []                           # config.yaml, pg_hba.conf: files that failoverd never edits (docs/automation.md)
 clusters:
   main:
     nodes:                              # a standby's application_name must match its name here
