@@ -14,8 +14,8 @@ from dataclasses import replace
 import click
 
 from failoverd.config.models import Cluster, Postgres
-from failoverd.config.policy import is_left_out, node_settings
-from failoverd.observability.documents import NodeStatus, Status
+from failoverd.config.policy import node_settings
+from failoverd.observability.documents import Status
 from failoverd.setup.execution.session import DaemonLink, Session, member_on, refuse_unless_leading
 from failoverd.setup.hosts.findings import Found, Member, Server
 from failoverd.setup.hosts.shell import SetupError, in_parallel
@@ -154,23 +154,11 @@ def _old_server(
 
 def _accept(session: Session, upgrade: Upgrade) -> None:
     name = upgrade.primary.name
-    is_detected = is_left_out(session.configuration.cluster, name)
-    bin_dir = upgrade.primary.server.bin_dir if is_detected else None
-    session.daemon.wait(lambda now: why_new_server_is_unseen(name, now["nodes"][name], bin_dir))
+    unseen = f"the daemon cannot log in to the new server on {name}"
+    session.daemon.wait(
+        lambda now: "" if "system_identifier" in now["nodes"][name]["changed"] else unseen
+    )
     session.daemon.act("adopt", {"node": name, "accept_identity": True})
-
-
-def why_new_server_is_unseen(name: str, node: NodeStatus, bin_dir: str | None) -> str:
-    """Return what the daemon has yet to see of the new server. It must detect `bin_dir`, if given.
-
-    Afterwards it could not, because the new host program refuses a request with the old paths.
-    """
-    if "system_identifier" not in node["changed"]:
-        return f"the daemon cannot log in to the new server on {name}"
-    if bin_dir and "data_dir" not in node["changed"]:
-        is_known = node["installation"].get("bin_dir") == bin_dir
-        return "" if is_known else f"the daemon has not found the new server's paths on {name}"
-    return ""
 
 
 def _why_not_writable(status: Status) -> str:
