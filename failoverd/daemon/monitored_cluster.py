@@ -109,12 +109,18 @@ class MonitoredCluster:
     def setup_for(self, section: Cluster, memory: Memory) -> ClusterSetup:
         services = self._services
         self._installations, self._moved = memory.installations, memory.moved
+        self._system_identifier = memory.system_identifier
         return cluster_setup(self.name, section, services.settings, services.shared, memory)
 
     def _has_outdated_paths(self, memory: Memory) -> bool:
-        """Return whether a probe or another daemon has found paths that the setup lacks."""
+        """Return whether a probe or another daemon has found paths that the setup lacks.
+
+        The paths of a cluster that was replaced, as by a major upgrade, are outdated too.
+        """
+        systems = {self._system_identifier, memory.system_identifier} - {None}
         is_known = memory.installations.items() <= self._installations.items()
-        return not is_known or memory.moved != self._moved
+        is_replaced = len(systems) > 1 and bool(self._installations)
+        return not is_known or is_replaced or memory.moved != self._moved
 
     def close(self) -> None:
         """Release what the shared services hold for this cluster. Its journal is kept."""
