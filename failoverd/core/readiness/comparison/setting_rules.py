@@ -15,7 +15,7 @@ from failoverd.core.readiness.comparison.difference import Consequence
 
 EXPECTED: tuple[tuple[str, str], ...] = (
     ("cluster_name port application_name", "this setting identifies the node or the session"),
-    ("data_directory config_file hba_file ident_file external_pid_file",
+    ("data_directory config_file hba_file ident_file hosts_file external_pid_file",
      "each node may keep its files in a different place"),
     ("ssl_cert_file ssl_key_file ssl_ca_file ssl_crl_file",
      "the paths may differ, because the contents of the files are compared instead"),
