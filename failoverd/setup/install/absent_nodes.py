@@ -6,6 +6,7 @@ import shlex
 from collections.abc import Collection, Mapping, Sequence
 from itertools import takewhile
 
+from failoverd.config.policy import node_settings
 from failoverd.core.facts.cluster import HOST_KEY
 from failoverd.core.reporting.next_steps import Action
 from failoverd.core.state.jobs import Job
@@ -14,6 +15,7 @@ from failoverd.observability.step_lines import step_lines
 from failoverd.setup.hosts.findings import Found
 from failoverd.setup.hosts.shell import SetupError
 from failoverd.setup.install.run import Run
+from failoverd.setup.steps.step_kinds import Kind
 from failoverd.text import shell_word
 
 _VERBS = ("rejoin", "rebuild")
@@ -44,12 +46,12 @@ def offer_new_host_keys(run: Run) -> None:
             run.daemon.offer_host_key(name, run.record.target_of(name))
 
 
-def is_replaced_by_empty_host(run: Run, host: Found, node: NodeStatus) -> bool:
+def is_replaced_by_empty_host(run: Run, host: Found, name: str, node: NodeStatus) -> bool:
     """Return whether a host without the cluster's server lacks failoverd's program and the data.
 
     A new host key must have been accepted first, because `add` would trust it without asking.
     """
-    data_dir = node["installation"].get("data_dir")
+    data_dir = node["installation"].get("data_dir") or _installed_data_dir(run, name)
     if host.watched or node["changed"] or not data_dir or host.machine.user != "root":
         return False
     if host.servers:
@@ -62,6 +64,14 @@ def is_replaced_by_empty_host(run: Run, host: Found, node: NodeStatus) -> bool:
     found = host.machine.run(f"od -An -N8 -tu8 {directory}/global/pg_control").output.strip()
     expected = status and status["system_identifier"]
     return bool(found and expected) and found != expected
+
+
+def _installed_data_dir(run: Run, name: str) -> str:
+    """Return a data directory that the daemon has not detected, or "" if nobody knows it."""
+    configured = run.existing and node_settings(run.existing.cluster, name).postgres.data_dir
+    entries = reversed(run.record.on_host_of(name))
+    recorded = (e.arguments.get("data_dir", "") for e in entries if e.kind == Kind.AUTHORIZED_KEY)
+    return str(configured or next(recorded, ""))
 
 
 def bring_nodes_back(

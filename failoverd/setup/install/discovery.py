@@ -77,18 +77,26 @@ class _Inspection:
 
     def add(self, targets: Sequence[str]) -> list[Found]:
         """Inspect those SSH destinations that are new, and return all distinct hosts so far."""
+        if errors := self.add_each(targets):
+            raise errors[0]
+        return list(self._hosts)
+
+    def add_each(self, targets: Sequence[str]) -> list[SetupError]:
+        """Inspect every new SSH destination, and return the errors of those that are needed."""
         tried = {*self._by_target, *(t for t, n in self._optional.items() if n in self.failures)}
         new = [target for target in dict.fromkeys(targets) if target not in tried]
         if new:
             self._dialogue.say(f"Inspecting {listed(new)} ...")
+        errors: list[SetupError] = []
         for target in new:
             try:
                 self._by_target[target] = self._inspect(target)
             except SetupError as error:
-                if target not in self._optional:
-                    raise
-                self.failures[self._optional[target]] = str(error).partition("\n")[0]
-        return list(self._hosts)
+                if target in self._optional:
+                    self.failures[self._optional[target]] = str(error).partition("\n")[0]
+                else:
+                    errors.append(error)
+        return errors
 
     def at(self, address: str) -> Found:
         """Return the host at this address, logging in to it only if it is not known yet."""
@@ -121,7 +129,7 @@ def discover(run: Run, logins: Logins) -> Discovery:
     absent = absent_nodes(run)
     optional = {target: name for name, target in configured.items() if name in absent}
     inspection = _Inspection(run.dialogue, logins, _roles(existing), optional)
-    inspection.add(hosts)
+    _inspect_or_repair_the_others(run, inspection, hosts)
     imported = [replace(node, host=inspection.at(node.host).target) for node in run.imported]
     hosts += [node.host for node in imported]
     while True:
@@ -150,6 +158,15 @@ def discover(run: Run, logins: Logins) -> Discovery:
             return Discovery(servers, to_add, imported, (), reasons, tuple(stopped))
         else:
             raise _missing_primary(servers)
+
+
+def _inspect_or_repair_the_others(run: Run, inspection: _Inspection, hosts: Sequence[str]) -> None:
+    """Inspect the hosts. If one that is needed fails, first repair the safeguards of the others."""
+    errors = inspection.add_each(hosts)
+    if errors and run.existing:
+        _reinstall(run, run.existing.cluster, inspection.add(()))
+    if errors:
+        raise errors[0]
 
 
 def _servers_on(
@@ -236,7 +253,7 @@ def _hosts_to_add(
         or (
             host in serverless
             and node in absent
-            and is_replaced_by_empty_host(run, host, absent[node])
+            and is_replaced_by_empty_host(run, host, node, absent[node])
         )
     ]
 

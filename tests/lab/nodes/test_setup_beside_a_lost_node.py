@@ -76,6 +76,20 @@ def test_reboot_of_the_primary_beside_a_changed_host_key_needs_no_operator(lab):
     cluster.assert_nothing_lost()
 
 
+def test_setup_repairs_a_standby_although_it_cannot_log_in_to_the_primary(lab):
+    cluster = InstalledCluster.build(lab)
+    primary, standby = cluster.servers
+    keys = standby.home / ".ssh/authorized_keys"
+    installed = keys.read_text()
+    keys.write_text("")
+    cluster.monitor.run(["sed", "-i", f"/^{primary.address} /d", "/root/.ssh/known_hosts"])
+
+    result = cluster.monitor.failoverd("setup", "--yes", check=False, timeout_s=300)
+
+    assert (result.returncode, keys.read_text()) == (1, installed)
+    assert "cannot log in to pg1" in result.stderr
+
+
 def test_setup_moves_aside_a_stopped_default_cluster_on_the_new_host(lab):
     cluster = InstalledCluster.build(lab)
     old = cluster.standbys[0]

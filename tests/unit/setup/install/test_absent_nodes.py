@@ -15,6 +15,7 @@ from failoverd.core.policy import RejoinChoice
 from failoverd.core.state.events import OperatorPause
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.observability.status_document import status_document
+from failoverd.setup.editing.config_edit import load_text
 from failoverd.setup.hosts.shell import SetupError, Shell
 from failoverd.setup.install.absent_nodes import (
     bring_nodes_back,
@@ -22,6 +23,7 @@ from failoverd.setup.install.absent_nodes import (
     report_skipped,
     require_primary,
 )
+from failoverd.setup.steps.step_kinds import Kind
 from tests.support.builders import PAIR, PG2, cut_off, dead, healthy, held_down, watching
 
 READY = replace(PAIR, can_rejoin=True, rejoin_delay_s=60.0)
@@ -111,4 +113,21 @@ def test_host_with_stopped_data_is_new_only_if_that_is_another_clusters(
     machine = SimpleNamespace(user="root", run=Shell("").run)
     host = SimpleNamespace(watched="", servers=(), machine=machine)
     node = {"installation": {"data_dir": str(tmp_path)}, "changed": {}}
-    assert is_replaced_by_empty_host(run, host, node) == is_replaced
+    assert is_replaced_by_empty_host(run, host, PG2, node) == is_replaced
+
+
+@pytest.mark.parametrize("source", ["configuration", "record", "none"])
+def test_empty_host_is_recognized_although_the_daemon_has_detected_no_paths(tmp_path, source):
+    paths = f", postgres: {{data_dir: {tmp_path}}}" if source == "configuration" else ""
+    text = f"clusters: {{main: {{nodes: {{pg1: {{host: a}}, pg2: {{host: b{paths}}}}}}}}}"
+    entry = SimpleNamespace(kind=Kind.AUTHORIZED_KEY, arguments={"data_dir": str(tmp_path)})
+    run = SimpleNamespace(
+        daemon=SimpleNamespace(status=dict),
+        existing=SimpleNamespace(cluster=load_text(text).clusters["main"]),
+        record=SimpleNamespace(on_host_of=lambda _: [entry] * (source == "record")),
+        imported=(),
+    )
+    machine = SimpleNamespace(user="root", run=Shell("").run)
+    host = SimpleNamespace(watched="", servers=(), machine=machine)
+    node = {"installation": {}, "changed": {}}
+    assert is_replaced_by_empty_host(run, host, PG2, node) == (source != "none")
