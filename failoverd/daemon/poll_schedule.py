@@ -285,6 +285,8 @@ def _tries_primary(machine: Machine, name: NodeName, is_session_open: bool) -> b
     if machine.memory.primary is None:
         return False
     primary = machine.primary_report
+    if not primary.round:
+        return False  # A restarted daemon has yet to learn whether the network may be at fault.
     is_stalled_there = (
         primary.host_answers and primary.host.local_socket.outcome is Outcome.TIMED_OUT
     )

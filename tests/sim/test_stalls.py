@@ -6,7 +6,7 @@ import pytest
 
 from tests.sim.scenarios.catalog import plan
 from tests.sim.scenarios.stalls import stall_scenarios
-from tests.sim.simulation import run_plan
+from tests.sim.simulation import run, run_plan
 
 SCENARIOS = dict(stall_scenarios(plan))
 QUICK = ("stall: the disk hangs",)
@@ -18,3 +18,11 @@ QUICK = ("stall: the disk hangs",)
 )
 def test_stall_violates_no_invariant(name):
     assert run_plan(SCENARIOS[name]).broken == ""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "seed", [6000045, 6000047], ids=["the daemon restarts", "a locked standby crashes"]
+)
+def test_stall_beside_a_second_fault_violates_no_invariant(seed):
+    assert run(seed).broken == ""

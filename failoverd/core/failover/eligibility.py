@@ -74,11 +74,18 @@ def postmaster_suspended(report: NodeReport) -> str | None:
     return "is suspended (SIGSTOP) and cannot be promoted until it resumes"
 
 
+_PROMPT_REFUSAL_S = 0.25
+
+
 def logins_locked(report: NodeReport) -> str | None:
     """Return a message that rules out a standby whose logins wait for a lock, or else None.
 
-    Such a standby answers on an open session, but a freeze needs a new one.
+    Such a standby answers on an open session, but a freeze needs a new one. A login that has
+    waited and is then refused shows that the server has ended since that answer.
     """
+    login = report.fresh
+    if login.outcome is Outcome.REFUSED and login.ended_at - login.began_at > _PROMPT_REFUSAL_S:
+        return f"is not responding ({login.outcome.words})"
     return "accepts no new sessions, which wait for a lock" if report.logins_wait else None
 
 

@@ -59,6 +59,8 @@ class BudgetChecks:
         healthy = sum(min(count, 1 + was_armed) for count in kept.values())
         # A daemon that was restarted counts as a further one, because it cannot know its leftovers.
         further_daemons = max(0, len({id(b.client) for b in of_daemons}) - 1)
+        if further_daemons:  # Its own session may never have begun, but a healthy server has it.
+            healthy = max(healthy, 1)
         most = MOST_SESSIONS + PER_FURTHER_DAEMON * further_daemons
         if host.refuses_ssh:
             most += len(self.world.hosts) - 2  # All standbys' hosts try, instead of one.
