@@ -5,6 +5,12 @@ from __future__ import annotations
 import pytest
 
 from tests.lab.harness.clients.ledger import Account
+from tests.lab.harness.clusters.keeper import (
+    assert_failover_loses_nothing,
+    commit_without_standby,
+    destroy_primary,
+    kept,
+)
 from tests.lab.harness.clusters.quick import QuickCluster, wait_until_it_would_work
 from tests.lab.harness.clusters.with_rejoin import REPLICATION, planned, wait_until_all_stream
 from tests.lab.harness.faults.standby_lag import fill, hold_back, switch_point, true_end
@@ -16,14 +22,19 @@ from tests.support.waiting import wait_until
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(1200)]
 
 LAG_MB = 20
-WITH_SLOT_TEST = (17, 18)
+END_SENDERS = "select pg_terminate_backend(pid) from pg_stat_replication"
+WITH_SLOT_TEST = (17, 18, 19)
 """On these versions, the test of failover slots includes the crash with lagging standbys."""
 
 
 def trio_of(lab: Lab, major: int, **settings: str) -> list[DatabaseHost]:
+    return servers_of(lab, major, 3, **settings)
+
+
+def servers_of(lab: Lab, major: int, count: int, **settings: str) -> list[DatabaseHost]:
     servers = [
         lab.database_host(f"pg{number}", f"192.0.2.1{number}", host_of(major))
-        for number in (1, 2, 3)
+        for number in range(1, count + 1)
     ]
     servers[0].initdb_primary(settings)
     for standby in servers[1:]:
@@ -85,6 +96,39 @@ def test_diverged_primary_is_rewound(lab, major):
     assert "pg1 is a standby" in cluster.daemon.log_text
     assert "it was rewound" in cluster.daemon.log_text
     assert cluster.pg1.sql("select to_regclass('never_seen') is null") == "t"
+
+
+def test_keeper_supplies_what_the_standby_lacks_on_the_newest_version(lab):
+    cluster = kept(lab, servers=servers_of(lab, MAJORS[-1], 2))
+    commit_without_standby(cluster, LAG_MB)
+    destroy_primary(cluster)
+    assert_failover_loses_nothing(cluster)
+    assert cluster.monitor.metric("failoverd_wal_salvaged_bytes_total") > LAG_MB * 1000 * 1000
+
+
+def test_standby_that_missed_a_fork_gets_the_wal_on_the_newest_version(lab):
+    pg1, pg2, pg3 = servers = trio_of(lab, MAJORS[-1])
+    cluster = planned(lab, servers=servers)
+    lab.monitor.failoverd("switchover", "--to", "pg2", "--yes", timeout_s=120)
+    wait_until_all_stream(cluster, 120)  # pg3 now has a history file that this version wrote.
+    for server in (pg1, pg2):
+        lab.part(server, pg3)
+    pg3.sql("alter system set wal_receiver_timeout = '2s'")
+    pg3.sql("select pg_reload_conf()")
+    pg3.wait_for_sql("select count(*) from pg_stat_wal_receiver where status = 'streaming'", "0")
+    pg2.sql(f"{END_SENDERS} where application_name = 'pg3'")
+    lab.monitor.failoverd("switchover", "--to", "pg1", "--yes", "--no-wait")
+    cluster.wait_until(lambda: cluster.status()["primary"] == "pg1", 60, "pg1 takes over")
+    cluster.wait_until(lambda: cluster.status()["nodes"]["pg2"]["job"] == "ok", 120, "a rejoin")
+    lab.monitor.failoverd("maintenance", "on", "pg2")
+    cluster.ledger.wait_for(100, 30)
+
+    pg1.kill9_all()
+
+    cluster.wait_until(lambda: cluster.status()["primary"] == "pg3", 90, "pg3 is promoted")
+    cluster.ledger.wait_for(100, 30)
+    account = cluster.ledger.check(pg3, enough=200)
+    assert (account.lost, account.timelines) == ((), (1, 2, 3, 4))
 
 
 # Source: PostgreSQL documentation, "Replication Slot Synchronization"
