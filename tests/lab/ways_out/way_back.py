@@ -64,7 +64,7 @@ class WayBack:
                     return None
                 if not (steps or status["activity"]):
                     self._operator.fail(Failure.NO_ADVICE, status["headline"][0])
-                steps = steps or self._for_host_that_stays_off(status)
+                steps = steps or self._for_host_that_stays_off(status) or _for_long_delay(status)
                 key = steps and (steps[0]["action"], steps[0]["node"], steps[0]["command"])
                 since, offered = since if key == offered else time.monotonic(), key
                 patience_s = CHECK_PATIENCE_S if steps and _is_check(steps[0]) else PATIENCE_S
@@ -146,6 +146,13 @@ class WayBack:
                 cluster.wait_until(lambda: cluster.primary is not old, 30, "a standby serves")
             except AssertionError:
                 self._operator.fail(Failure.UNPROTECTED, "the test failover brought no writes")
+
+
+def _for_long_delay(status) -> list[Step]:
+    """Ask `check` how to skip a `rejoin_delay` that outlasts the operator's patience."""
+    delays_s = (node["rejoin_in_s"] or 0 for node in status["nodes"].values())
+    step = {"action": Action.COMMAND, "node": None, "command": "failoverd check"}
+    return [{**step, "summary": "Skip the wait."}] if max(delays_s) > LONGEST_WAIT_S else []
 
 
 def _is_check(step: Step) -> bool:
