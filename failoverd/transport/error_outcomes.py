@@ -1,7 +1,8 @@
 """Classify SQL, SSH and operating system errors by what they reveal about the server.
 
 A well-formed response from PostgreSQL normally shows that the server is alive. The exceptions are
-the errors of a failing server: 53100, 58xxx, XX, and 42501 for a file that it cannot open.
+the errors of a failing server: 53100, 58xxx, XX, 42501 for a file that it cannot open, and 3D000
+for a database whose directory is gone.
 
 Some errors are faults on our side: an unreadable file or certificate, a lack of file descriptors,
 or a local network failure. A node whose name has no address is unreachable instead, because the
@@ -150,6 +151,10 @@ def _server_error_outcome(error: asyncpg.PostgresError, *, connecting: bool) -> 
         shutting_down = "shutting down" in str(error)
         return Outcome.SHUTTING_DOWN if shutting_down else Outcome.STARTING_UP
     if state == "42501" and not _lacks_privilege(error, connecting=connecting):
+        return Outcome.FAILING
+    if state == "3D000" and getattr(error, "detail", None):
+        # The catalog has the database, and the detail says that its directory is missing. If it was
+        # dropped during this login, the next error has no detail. Source: InitPostgres.
         return Outcome.FAILING
     matches = (outcome for prefix, outcome in _BY_SQLSTATE if state.startswith(prefix))
     return next(matches, Outcome.REJECTED)

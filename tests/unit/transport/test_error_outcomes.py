@@ -65,6 +65,12 @@ def test_server_error_is_classified_by_sqlstate(sqlstate, message, outcome, conn
     assert actual in SPOKE or actual is Outcome.FAILING
 
 
+def test_vanished_database_directory_is_a_fault_of_the_server():
+    detail = "Das Datenbankunterverzeichnis »base/5« fehlt."
+    error = server_error("3D000", "Datenbank »postgres« existiert nicht", D=detail)
+    assert sql_outcome(error, connecting=True)[0] is Outcome.FAILING
+
+
 def test_file_permission_error_is_distinguished_from_missing_privilege():
     assert sql_outcome(server_error("42501"), connecting=True)[0] is Outcome.FAILING
     no_connect = server_error("42501", 'permission denied for database "postgres"', F="postinit.c")
