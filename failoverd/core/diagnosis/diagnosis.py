@@ -43,7 +43,7 @@ from failoverd.core.facts.commits import SLOW_COMMIT_S
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.facts.sync_guarantee import SYNCHRONOUS
 from failoverd.core.facts.values import Instant
-from failoverd.core.policy import Policy
+from failoverd.core.policy import Choice, Policy
 
 
 @dataclass(frozen=True)
@@ -438,6 +438,19 @@ ROWS: tuple[Row, ...] = (
 
 ROW_OF = {row.diagnosis: row for row in ROWS}
 
+_SETTING_OF = {
+    FailsOver.BY_CLEAN_STOP_POLICY: "on_clean_stop",
+    FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER: "on_clean_stop",
+    FailsOver.BY_HALF_HUNG_POLICY: "on_half_hung",
+    FailsOver.BY_UNWRITABLE_POLICY: "on_unwritable",
+}
+
+
+def governing_setting(condition: FailsOver, policy: Policy) -> tuple[str, Choice]:
+    """Return the key that allows a failover on this condition, or "", and the choice in force."""
+    name = _SETTING_OF.get(condition)
+    return (f"failover.{name}", getattr(policy, name)) if name else ("", Choice.FAILOVER)
+
 
 def describe(node: str, diagnosis: Diagnosis) -> str:
     """Describe the diagnosis as a clause that starts with the node's name, without a full stop."""
@@ -575,20 +588,22 @@ def calls_for_failover(
     rounds of probes agree, but the caller checks that case.
     """
     lasted = now - max(suspect_since, memory.seen_since)
-    match ROW_OF[diagnosis].fails_over:
-        case FailsOver.NEVER | FailsOver.AT_ONCE as condition:
+    condition = ROW_OF[diagnosis].fails_over
+    if governing_setting(condition, policy)[1] != Choice.FAILOVER:
+        return False
+    match condition:
+        case FailsOver.NEVER | FailsOver.AT_ONCE:
             return condition is FailsOver.AT_ONCE
         case FailsOver.AFTER_TWO_LOOKS | FailsOver.AFTER_THRESHOLD:
             return past_threshold(memory, policy, now)
         case FailsOver.AFTER_RECOVERY_LIMIT:
             return lasted >= policy.recovery_limit_s
         case FailsOver.BY_CLEAN_STOP_POLICY:
-            return policy.on_clean_stop == "failover" and past_threshold(memory, policy, now)
+            return past_threshold(memory, policy, now)
         case FailsOver.BY_HALF_HUNG_POLICY:
-            return policy.on_half_hung == "failover" and lasted >= policy.half_hung_after_s
+            return lasted >= policy.half_hung_after_s
         case FailsOver.BY_UNWRITABLE_POLICY:
-            return policy.on_unwritable == "failover" and lasted >= policy.threshold_s
+            return lasted >= policy.threshold_s
         case FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER:
             began_at = memory.shutting_down_since
-            overdue = began_at is not None and now - began_at >= policy.recovery_limit_s
-            return policy.on_clean_stop == "failover" and overdue
+            return began_at is not None and now - began_at >= policy.recovery_limit_s

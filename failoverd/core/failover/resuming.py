@@ -5,7 +5,7 @@ Messages that suggest `failoverd resume` use this to warn the operator.
 
 from __future__ import annotations
 
-from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, FailsOver
+from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, FailsOver, governing_setting
 from failoverd.core.policy import Choice, Mode, Policy
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Paused
@@ -26,11 +26,6 @@ def resume_warning(machine: Machine, policy: Policy) -> str:
 
 def is_failover_configured(diagnosis: Diagnosis, policy: Policy) -> bool:
     """Return whether this diagnosis leads to a failover if it lasts, in `mode: automatic`."""
-    choice = {
-        FailsOver.NEVER: Choice.WAIT,
-        FailsOver.BY_CLEAN_STOP_POLICY: policy.on_clean_stop,
-        FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER: policy.on_clean_stop,
-        FailsOver.BY_HALF_HUNG_POLICY: policy.on_half_hung,
-        FailsOver.BY_UNWRITABLE_POLICY: policy.on_unwritable,
-    }.get(ROW_OF[diagnosis].fails_over, Choice.FAILOVER)
-    return choice == Choice.FAILOVER
+    condition = ROW_OF[diagnosis].fails_over
+    _, choice = governing_setting(condition, policy)
+    return condition is not FailsOver.NEVER and choice == Choice.FAILOVER

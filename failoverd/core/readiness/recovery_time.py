@@ -12,6 +12,7 @@ import math
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
+from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, governing_setting
 from failoverd.core.facts.dead_man import EXPIRY_MARGIN_S, FIRES_WITHIN_S, LONGEST_WITNESS_GRANT_S
 from failoverd.core.failover.incident_elections import stops_within_s
 from failoverd.core.policy import Choice, Mode, OnCrash, Policy
@@ -194,19 +195,26 @@ def _objective(fault: Fault, policy: Policy, means: FailoverTiming, backlog: Bac
 _FENCE_STEP = "fence by {}"
 
 
+_DIAGNOSIS_OF = {
+    Fault.STOP: Diagnosis.STOPPED,
+    Fault.HALF_HUNG: Diagnosis.HALF_HUNG,
+    Fault.UNWRITABLE: Diagnosis.UNWRITABLE,
+}
+
+
+def _setting_of(fault: Fault, policy: Policy) -> tuple[str, Choice]:
+    diagnosis = _DIAGNOSIS_OF.get(fault, Diagnosis.UNREACHABLE)
+    return governing_setting(ROW_OF[diagnosis].fails_over, policy)
+
+
 def _why_left_to_operator(fault: Fault, policy: Policy) -> str:
     """Return the setting that leaves this fault to an operator, or "" if there is none."""
     if policy.mode is not Mode.AUTOMATIC:
         return f"failover.mode is {policy.mode}"
-    by_choice = {
-        Fault.STOP: ("on_clean_stop", policy.on_clean_stop),
-        Fault.HALF_HUNG: ("on_half_hung", policy.on_half_hung),
-        Fault.UNWRITABLE: ("on_unwritable", policy.on_unwritable),
-    }
-    key, choice = by_choice.get(fault, ("", Choice.FAILOVER))
+    key, choice = _setting_of(fault, policy)
     is_tested = fault is Fault.HALF_HUNG or (fault is Fault.UNWRITABLE and policy.write_check)
     is_covered = is_tested and policy.max_commit_stall_s is not None
-    return f"failover.{key} is wait" if choice is Choice.WAIT and not is_covered else ""
+    return f"{key} is wait" if choice is Choice.WAIT and not is_covered else ""
 
 
 def _detect_s(fault: Fault, policy: Policy) -> float:
@@ -216,7 +224,7 @@ def _detect_s(fault: Fault, policy: Policy) -> float:
     threshold_s = (
         policy.interval_s + (policy.failures - 1) * max(policy.interval_s, probe_s) + probe_s
     )
-    choice = policy.on_half_hung if fault is Fault.HALF_HUNG else policy.on_unwritable
+    _, choice = _setting_of(fault, policy)
     match fault:
         case Fault.HALF_HUNG | Fault.UNWRITABLE if choice is Choice.WAIT:
             noticed_s = max(policy.fresh_interval_s, policy.write_check_interval_s)

@@ -8,7 +8,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from failoverd.core.diagnosis.commit_stall import has_fit_standby
-from failoverd.core.diagnosis.diagnosis import FINE, GONE, ROW_OF, Diagnosis, FailsOver
+from failoverd.core.diagnosis.diagnosis import (
+    FINE,
+    GONE,
+    ROW_OF,
+    Diagnosis,
+    FailsOver,
+    governing_setting,
+)
 from failoverd.core.diagnosis.starting_standby import is_replay_stuck, start_obstacle
 from failoverd.core.diagnosis.stranded import has_unknown_upstream, is_stalled, lacks_upstream
 from failoverd.core.facts.values import NodeName, Now
@@ -98,17 +105,12 @@ def _why_not_automatic(condition: FailsOver, machine: Machine, policy: Policy) -
     """Return the setting or other failover manager that prevents an automatic failover, or ""."""
     if isinstance(machine.state, Suspect) and machine.state.would:
         return machine.other_managers_text or f"failover.mode is {policy.mode}"
-    keys = {
-        FailsOver.BY_CLEAN_STOP_POLICY: ("on_clean_stop", policy.on_clean_stop),
-        FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER: ("on_clean_stop", policy.on_clean_stop),
-        FailsOver.BY_HALF_HUNG_POLICY: ("on_half_hung", policy.on_half_hung),
-        FailsOver.BY_UNWRITABLE_POLICY: ("on_unwritable", policy.on_unwritable),
-    }
-    key, choice = keys.get(condition, ("", Choice.FAILOVER))
+    key, choice = governing_setting(condition, policy)
     if choice is not Choice.WAIT:
         return ""
-    lacks_rule = key != "on_clean_stop" and policy.max_commit_stall_s is None
-    return "failover.max_commit_stall is not set" if lacks_rule else f"failover.{key} is wait"
+    is_stall = condition in (FailsOver.BY_HALF_HUNG_POLICY, FailsOver.BY_UNWRITABLE_POLICY)
+    lacks_rule = is_stall and policy.max_commit_stall_s is None
+    return "failover.max_commit_stall is not set" if lacks_rule else f"{key} is wait"
 
 
 def why_node_is_out(machine: Machine, node: NodeName, policy: Policy) -> str:

@@ -16,6 +16,7 @@ from failoverd.core.diagnosis.diagnosis import (
     FailsOver,
     calls_for_failover,
     diagnose,
+    governing_setting,
     past_threshold,
     stopped_long_enough_at,
 )
@@ -176,7 +177,9 @@ def _measurements_text(diagnosis: Diagnosis, machine: Machine, now: Now, policy:
     since = machine.state.since if isinstance(machine.state, (Suspect, Blocked)) else now.monotonic
     lasted = f"The condition has lasted {span(now.monotonic - since)}"
     limit = f"may last up to {span(policy.recovery_limit_s)} (detection.recovery_limit)"
-    match ROW_OF[diagnosis].fails_over:
+    condition = ROW_OF[diagnosis].fails_over
+    choice = " is ".join(governing_setting(condition, policy))
+    match condition:
         case FailsOver.NEVER:
             return "This alone triggers no failover"
         case FailsOver.AT_ONCE:
@@ -188,13 +191,12 @@ def _measurements_text(diagnosis: Diagnosis, machine: Machine, now: Now, policy:
         case FailsOver.AFTER_RECOVERY_LIMIT:
             return f"{lasted}, and {limit}"
         case FailsOver.BY_CLEAN_STOP_POLICY:
-            choice = f"failover.on_clean_stop is {policy.on_clean_stop}"
             return f"{choice}. {_threshold_text(machine, now, policy)}"
         case FailsOver.BY_HALF_HUNG_POLICY:
             threshold = f"threshold {span(policy.half_hung_after_s)}"
-            return f"failover.on_half_hung is {policy.on_half_hung}. {lasted} ({threshold})"
+            return f"{choice}. {lasted} ({threshold})"
         case FailsOver.BY_UNWRITABLE_POLICY:
             threshold = f"threshold {span(policy.threshold_s)}"
-            return f"failover.on_unwritable is {policy.on_unwritable}. {lasted} ({threshold})"
+            return f"{choice}. {lasted} ({threshold})"
         case FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER:
-            return f"failover.on_clean_stop is {policy.on_clean_stop}. A shutdown {limit}"
+            return f"{choice}. A shutdown {limit}"
