@@ -18,6 +18,7 @@ from failoverd.cli.client import TimedOut, Unreachable, remote
 from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, EXIT_USAGE, Context, fail
 from failoverd.cli.options import split_global_options, yes_option
 from failoverd.cli.waiting_commits import reload_warning, report_hang_without_daemon
+from failoverd.core.facts.versions import NEWEST_MAJOR, OLDEST_MAJOR
 
 SECTIONS = {
     "Every day": (
@@ -243,7 +244,7 @@ def reload_configuration(obj: Context) -> None:
 
 
 @click.command()
-@click.option("--version", "major", type=click.IntRange(13, 19), default=17,
+@click.option("--version", "major", type=click.IntRange(OLDEST_MAJOR, NEWEST_MAJOR), default=17,
               help="Major version of PostgreSQL.")  # fmt: skip
 @click.option("--user", default="failoverd", help="Name of the monitoring role.")
 @click.option(

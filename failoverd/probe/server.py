@@ -1,6 +1,6 @@
 """Probe a server by SQL, using a persistent session and a new connection concurrently.
 
-One statement returns the status in one row, on PostgreSQL 13 to 18. The timeline is taken from the
+One statement returns the status in one row, on any version. The timeline is taken from the
 name of the current WAL file, because the control file is out of date for seconds after a promotion.
 Source: PostgreSQL documentation, "System Administration Functions", "The Cumulative Statistics
 System".

@@ -1,4 +1,4 @@
-"""Collect readiness facts from a server (PostgreSQL 13 to 18), its host and the failoverd host.
+"""Collect readiness facts from a server, its host and the failoverd host.
 
 primary_conninfo is never read in full, because it may contain a password.
 """
