@@ -11,6 +11,7 @@ from failoverd.cli.context import Context, fail
 from failoverd.cli.following import DAEMON_IS_AWAY, exit_still_in_progress, status_despite_restart
 from failoverd.cli.verification import print_verdict
 from failoverd.cli.waiting import now_s, polls, wait_until
+from failoverd.core.state.rolling_restart import PROGRAM_PLACEHOLDER
 from failoverd.observability.documents import RollingRestartStatus, Status
 from failoverd.text import shell_word, span
 
@@ -43,7 +44,7 @@ def follow_restart(obj: Context, program: Program | None) -> None:
     if rolling["step"] == "stopped":
         command = rolling["command"]
         if program is not None and program.text:
-            command = command.removesuffix("PROGRAM") + shell_word(program.text)
+            command = command.removesuffix(PROGRAM_PLACEHOLDER) + shell_word(program.text)
         given = click.get_current_context().params
         for option in ("ssh-user", "reboot-timeout"):
             if value := given.get(option.replace("-", "_")):

@@ -11,6 +11,7 @@ from failoverd.core.reporting.message import Message
 from failoverd.core.state import events
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.rolling_restart import (
+    PROGRAM_PLACEHOLDER,
     NextStart,
     ProgramOutcome,
     RestartMethod,
@@ -78,7 +79,7 @@ def resume_command(request: RestartRequest) -> str:
         "--lose-slots" if request.lose_slots else "",
         "--force" if request.force else "",
         "--reboot" if request.reboot else "",
-        "--run PROGRAM" if request.program_digest else "",
+        f"--run {PROGRAM_PLACEHOLDER}" if request.program_digest else "",
     )
     return " ".join(filter(None, words))
 

@@ -16,6 +16,9 @@ If the client is silent for longer, the rolling restart stops.
 
 REBOOT_TIMEOUT_S = 900.0
 
+PROGRAM_PLACEHOLDER = "PROGRAM"
+"""Ends the command that resumes a restart with `--run`, whose program only the client knows."""
+
 
 @dataclass(frozen=True, slots=True)
 class NextStart:
