@@ -13,6 +13,7 @@ from failoverd.core.readiness.fixes import alter_system, as_root, here
 from failoverd.core.readiness.neighbor_checks import networkd_problem
 from failoverd.core.readiness.timeouts import TIMEOUT_FIX
 from failoverd.effects.context import EffectContext, RedirectAttempt, RedirectFailed
+from failoverd.effects.redirect.command import CommandTarget
 from failoverd.effects.redirect.dns import DnsName
 from failoverd.effects.redirect.haproxy import Haproxy
 from failoverd.effects.redirect.pgbouncer import PgBouncer
@@ -55,6 +56,8 @@ async def rehearse_redirect(
             steps += [_address_problems(node, target.addresses, context) for node in moved]
         case PgBouncer():
             steps = [_address_problems(node, target.addresses, context) for node in nodes]
+        case CommandTarget():
+            pass  # Any run of the command may redirect applications.
         case _:
             pass
     results = await asyncio.gather(*map(_ignore_unreachable, steps))
