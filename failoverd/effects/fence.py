@@ -37,6 +37,7 @@ from failoverd.effects.fence_evidence import (
     AfterNoProof,
     Alive,
     NoProof,
+    are_cut_off,
     outside_proof,
     sign_of_life,
     skip_probe,
@@ -473,7 +474,8 @@ def _check_same_server(facts: HostFacts, attempt: Attempt) -> None:
 async def _still_streaming(primary: Attempt) -> str | None:
     """Return the names of any standbys still streaming from the node after STREAM_GONE_S.
 
-    When a server really stops, the standby's row in pg_stat_wal_receiver disappears immediately.
+    When a server really stops, the standby's row in pg_stat_wal_receiver disappears immediately,
+    unless that standby is cut off.
     """
     deadline = primary.context.monotonic() + STREAM_GONE_S
     while True:
@@ -486,6 +488,8 @@ async def _still_streaming(primary: Attempt) -> str | None:
         if not streaming:
             return None
         if primary.context.monotonic() >= deadline:
+            if await are_cut_off(primary, streaming):
+                return None
             result, look = f"streaming: {[*streaming]}", next(iter(streaming.values()))
             primary.runs.add_sql(primary.name, STREAMS, look, result)
             return ", ".join(streaming)

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import enum
+from collections.abc import Iterable
 
 from failoverd.core.facts.cluster import ControlState, Outcome
 from failoverd.core.facts.evidence import CommandRun, Evidence, FenceProof, ProofKind
-from failoverd.core.facts.values import Instant
+from failoverd.core.facts.values import Instant, NodeName
 from failoverd.effects.attempt import Attempt
+from failoverd.probe.host import reach_outcome
 from failoverd.text import listed
 
-HOST_PROBE_S = 0.5
+HOST_PROBE_S, REACH_S = 0.5, 1.0
 SAMPLE_INTERVAL_S = 0.4
 """The time between two samples of a standby's WAL receiver.
 
@@ -75,6 +77,21 @@ async def sign_of_life(attempt: Attempt, *, off: bool) -> str | None:
     if receivers is not None:
         return f"WAL is still streaming from the node to {receivers}"
     return "the node's host is still responding or could not be probed" if host_is_up else None
+
+
+async def are_cut_off(attempt: Attempt, standbys: Iterable[NodeName]) -> bool:
+    """Return whether these standbys cannot notice that the node has stopped.
+
+    Their hosts get no response from it, and no WAL receiver advances. Such a standby shows a stream
+    until wal_receiver_timeout.
+    """
+    address = attempt.node.address
+    request = {"host": address.host, "port": str(address.port), "seconds": f"{REACH_S:.1f}"}
+    receivers, answers = await asyncio.gather(
+        _active_receivers(attempt),
+        asyncio.gather(*(attempt.at(s).ask("reach", 2 * REACH_S, **request) for s in standbys)),
+    )
+    return receivers is None and all(reach_outcome(a) is Outcome.TIMED_OUT for a in answers)
 
 
 async def skip_probe() -> None:

@@ -127,8 +127,13 @@ async def reach(
     if not answer.done:
         # The check could not be run on this host, which is no evidence about the primary.
         return Look(NOT_TRIED.outcome, began, ended, answer.field("reason") or answer.outcome)
-    status = answer.field("answer")
-    return Look(_REACH.get(status, Outcome.NOT_TRIED), began, ended, status)
+    return Look(reach_outcome(answer), began, ended, answer.field("answer"))
+
+
+def reach_outcome(answer: HostAnswer) -> Outcome:
+    """Return what a host's reply to `reach` says about the server that it contacted."""
+    status = answer.field("answer") if answer.done else ""
+    return _REACH.get(status, Outcome.NOT_TRIED)
 
 
 async def reach_node(

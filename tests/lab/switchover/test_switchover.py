@@ -98,3 +98,19 @@ def test_drill_switches_over_and_back_and_reports_outages(lab):
     wait_until_all_stream(cluster)
     cluster.ledger.wait_for(50)
     cluster.assert_nothing_lost(cluster.pg1, enough=50)
+
+
+@pytest.mark.campaign
+def test_standby_that_was_just_cut_off_does_not_undo_a_switchover(lab):
+    cluster = planned(lab, trio=True)
+    pg1, pg2, pg3 = lab.servers
+    lab.part(pg1, pg3)
+    pg1.sql(
+        "select pg_terminate_backend(pid) from pg_stat_replication where application_name = 'pg3'"
+    )
+    assert pg3.sql("select status from pg_stat_wal_receiver") == "streaming"
+
+    lab.monitor.failoverd("switchover", "--to", "pg2", "--yes", timeout_s=50)
+
+    cluster.ledger.wait_for(100)
+    cluster.assert_nothing_lost(pg2, enough=100)
