@@ -1,6 +1,6 @@
 """Turn a fenced, rebuilt or new node into a standby that streams from the primary.
 
-The rejoin is done when both servers report that it streams. Each call takes one step and returns
+The rejoin is done when the servers report that it streams. Each call takes one step and returns
 promptly. Long-running work is done on the host (rewind_or_copy.sh), so it continues
 while the daemon restarts. Later calls poll its progress. If the primary changes, a finished copy is
 pointed at the new one, and a copy that has lost its source starts again.
@@ -49,7 +49,7 @@ This is several times wal_retrieve_retry_interval. The time counts from the last
 replay.
 """
 
-STARTS_WITHIN_S = 10
+STARTS_WITHIN_S, SETTLED_S = 10, 3
 INTERRUPTIONS = 3
 """How many times a rejoin is repeated after a base backup or the started server was cut short."""
 
@@ -77,6 +77,9 @@ select pg_is_in_recovery() as in_recovery,
 SENDS = """
 select exists (select from pg_stat_replication
                 where application_name = $1 and state = 'streaming') as sends,
+       (select extract(epoch from now() - max(backend_start))::float8 from pg_stat_replication
+         where application_name = $1 and state = 'streaming'
+           and replay_lsn is not null) as connected_s,
        ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int as timeline
  where not pg_is_in_recovery()
 """
@@ -365,6 +368,8 @@ async def _wait_for_streaming(
     """
     if await _both_ends_stream(attempt, effect.primary):
         return await _finish(attempt, effect)
+    if await _streams_without_login(attempt, effect.primary, _seconds_in_phase(status)):
+        return await _finish(attempt, effect)
     is_cancelled = effect.rebuild is not None and effect.rebuild.cancelled
     if status.field("server_exited") and not is_cancelled:
         if not effect.begun or (status.number("tries") or 0) < INTERRUPTIONS:
@@ -403,6 +408,21 @@ async def _wait_for_streaming(
             f" {effect.primary}{why}"
         )
     return await _start_on_host(attempt, effect, again=True)
+
+
+async def _streams_without_login(attempt: Attempt, primary: NodeName, started_s: float) -> bool:
+    """Return whether a standby that rejects failoverd's login streams according to the primary.
+
+    The login has a repair of its own. A connection from before the standby's start does not count,
+    nor does a new one, which ends at once if the standby cannot follow the primary.
+    """
+    if started_s < SETTLED_S:
+        return False
+    if (await attempt.select(RECEIVES)).look.outcome is not Outcome.MISCONFIGURED:
+        return False
+    sends = await attempt.at(primary).select(SENDS, str(attempt.name))
+    connected_s = sends.row["connected_s"] if sends.ok else None
+    return connected_s is not None and SETTLED_S <= connected_s <= started_s + STARTS_WITHIN_S
 
 
 async def _require_login(attempt: Attempt) -> None:

@@ -128,3 +128,17 @@ def test_manual_promotion_is_adopted_and_old_primary_rejoins(lab):
     assert cluster.pg1.in_recovery
     cluster.ledger.wait_for(100)
     cluster.assert_nothing_lost(cluster.pg2, enough=50)
+
+
+@pytest.mark.campaign
+def test_rejoin_of_a_standby_that_rejects_the_login_ends_once_it_streams(lab):
+    cluster = planned(lab)
+    hba = cluster.pg2.data / "pg_hba.conf"
+    hba.write_text("host all failoverd all reject\n" + hba.read_text())
+    cluster.pg2.pg_ctl_stop()
+    cluster.wait_until(lambda: not cluster.status()["nodes"]["pg2"]["up"], 15, "pg2 is down")
+
+    lab.monitor.failoverd("rejoin", "pg2", "--yes", "--timeout", "40", timeout_s=60)
+
+    assert cluster.pg1.sql("select state from pg_stat_replication") == "streaming"
+    assert "All is well" not in lab.monitor.failoverd("status", check=False).stdout

@@ -124,7 +124,9 @@ def _stalled_position(q: Query) -> Row | None:
 def _sender(q: Query) -> Row | None:
     if q.server.recovery:
         return None
-    return {"sends": q.world.connected(q.server, q.arguments[0]), "timeline": q.server.timeline}
+    sends = q.world.connected(q.server, q.arguments[0])
+    connected_s = rejoin.SETTLED_S if sends else None  # The model keeps no age of a stream.
+    return {"sends": sends, "connected_s": connected_s, "timeline": q.server.timeline}
 
 
 def _replayed_with_slots(q: Query) -> Row:
