@@ -244,7 +244,7 @@ verb_rejoin_finish() {
 	[ "$(echo 'select pg_is_in_recovery()' | sql)" = t ] || not_done not_finished "the server is not in recovery"
 	[ -n "$PHASE" ] || [ ! -e "$DATA/failoverd.guard" ] || drop_slots_of_former_primary
 	[ -n "$PHASE" ] || ! would_lose_unarchived_wal || { make_work && keep_unarchived_wal; } ||
-		not_done not_finished "its unarchived WAL could not be saved in $WORK"
+		not_done not_finished "its unarchived WAL could not be saved in $WORK, which may lack the space"
 	give_up_archiving
 	remove_files "$DATA/failoverd.guard" || not_done not_finished "failoverd's marker file $DATA/failoverd.guard could not be removed"
 	restore_own_wal_command || not_done not_finished "the node's original restore_command could not be restored after the rejoin"

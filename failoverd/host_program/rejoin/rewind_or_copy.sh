@@ -39,7 +39,7 @@ verb_rejoin_run() {
 	REJOIN_UNTOUCHED=
 	[ ! -f "$DATA/PG_VERSION" ] || keep_guard
 	[ "$CONTENT" != cluster ] || ! would_lose_unarchived_wal || keep_unarchived_wal ||
-		rejoin_failed "its unarchived WAL could not be saved in $WORK"
+		rejoin_failed "its unarchived WAL could not be saved in $WORK, which may lack the space"
 	stop_what_runs
 	exec 9<&-
 	# Restore the node's own files if an earlier run stopped before its rewind began.

@@ -99,11 +99,22 @@ keep_unarchived_wal() {
 		read_position "$(control_value "Latest checkpoint's REDO location")"
 		needed_from=$((BYTES / WAL_SEGMENT))
 	fi
-	each_entry "$DATA/pg_wal/archive_status" keep_if_unarchived
+	has_room_for_unarchived_wal && each_entry "$DATA/pg_wal/archive_status" if_unarchived keep_unarchived_segment
 }
 
-keep_if_unarchived() {
-	unarchived=${1##*/}
+# A pg_wal on a volume of its own may hold more than fits, and must not fill the other volume.
+has_room_for_unarchived_wal() {
+	[ "$(stat -c %d "$DATA/pg_wal/")" != "$(stat -c %d "$WORK")" ] || return 0
+	unsaved=0
+	each_entry "$DATA/pg_wal/archive_status" if_unarchived count_unsaved_segment
+	[ "$unsaved" = 0 ] || [ "$(free_kb "$WORK")" -gt "$(((unsaved + 4) * (WAL_SEGMENT / 1024)))" ]
+}
+
+count_unsaved_segment() { [ -f "$WORK/wal-$FD_epoch/$unarchived" ] || unsaved=$((unsaved + 1)); }
+
+# if_unarchived COMMAND STATUS_FILE: call COMMAND if the segment has to be saved.
+if_unarchived() {
+	unarchived=${2##*/}
 	unarchived=${unarchived%.ready}
 	{ is_segment_name "$unarchived" && [ -f "$DATA/pg_wal/$unarchived" ]; } || return 0
 	number_segment "$unarchived"
@@ -111,6 +122,10 @@ keep_if_unarchived() {
 		read_position "$covered_from"
 		[ "$SEGMENT_NUMBER" -lt "$((BYTES / WAL_SEGMENT))" ] || return 0
 	fi
+	"$1"
+}
+
+keep_unarchived_segment() {
 	make_kept_wal || return 1
 	# Unarchived WAL may have filled the disk, so move what can be moved.
 	if [ "$SEGMENT_NUMBER" -lt "$needed_from" ]; then

@@ -70,3 +70,38 @@ def test_wal_that_only_the_rebooted_primary_has_is_archived_or_kept(lab):
     assert len(checksums) >= 8
     destroyed = [name for name, sum_ in checksums.items() if sum_ not in checksums_of(name)]
     assert not destroyed, cluster.monitor.failoverd_output("status")
+
+
+def create_with_wal_on_another_disk(cluster):
+    create_with_archive(cluster)
+    primary = cluster.servers[0]
+    primary.systemctl("stop", primary.service)
+    move = "mv $1/pg_wal /var/wal && ln -s /var/wal $1/pg_wal && sync"
+    primary.run(["sh", "-c", move, "sh", primary.data_dir])
+    primary.systemctl("start", primary.service)
+    cluster.servers[1].wait_until_streaming()
+
+
+def test_unarchived_wal_that_does_not_fit_stays_on_its_own_disk(lab):
+    cluster = InstalledCluster.build(lab, create=create_with_wal_on_another_disk)
+    old, new = cluster.servers
+    (lab.directory / "shared/down").touch()
+    for _ in range(12):
+        old.sql("select pg_logical_emit_message(true, 'load', ''); select pg_switch_wal()")
+    old.sql("checkpoint")
+    end = old.sql("select pg_current_wal_lsn()")
+    new.wait_for_sql(f"select pg_last_wal_replay_lsn() >= '{end}'", "t")
+    new.sql("checkpoint")
+    oldest = min(old.sql(UNARCHIVED).split())
+
+    cluster.shut_down(old)
+    cluster.wait_until(cluster.promotions, 60, "the standby is promoted")
+    old.data_disk.fill(leave_mb=60)
+    cluster.power_on(old)
+
+    cluster.wait_until(
+        lambda: "could not be saved" in cluster.monitor.failoverd_output("status"), 120, "a refusal"
+    )
+    assert old.run(["test", "-f", f"/var/wal/{oldest}"], check=False).returncode == 0
+    free_mb = old.run(["df", "-m", "--output=avail", old.data_dir]).stdout.split()[-1]
+    assert int(free_mb) > 40
