@@ -240,3 +240,18 @@ def test_pause_manual_mode_and_on_clean_stop_prevent_the_handover(lab):
     assert_returns_as_primary(off_s=0)
     assert not any(incident["new_primary"] for incident in incidents(cluster))
     cluster.assert_nothing_lost()
+
+
+@pytest.mark.campaign
+def test_primary_returns_by_itself_if_the_standby_loses_ssh_as_the_handover_begins(lab):
+    cluster = InstalledCluster.build(lab)
+    old, standby = cluster.servers
+    lab.drop(cluster.monitor, standby, port=22)
+
+    cluster.shut_down(old)
+    cluster.power_on(old)
+
+    cluster.wait_until_recovered()
+    assert cluster.primary is old
+    lab.heal()
+    assert_recovers(cluster)
