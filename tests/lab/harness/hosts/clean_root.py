@@ -7,7 +7,13 @@ import shutil
 from pathlib import Path
 
 from failoverd.demo.binaries import alone_in
-from tests.lab.harness.hosts.majors import FETCH_LIMIT_S, SCRIPT, mirror
+from tests.lab.harness.hosts.majors import (
+    BEFORE_ITS_RELEASE,
+    FETCH_LIMIT_S,
+    RELEASES,
+    SCRIPT,
+    mirror,
+)
 from tests.lab.harness.machine import run
 
 CACHE = Path(__file__).resolve().parents[4] / ".cache" / "roots"
@@ -26,6 +32,13 @@ export DEBIAN_FRONTEND=noninteractive
 apt-get -qq update
 apt-get -qq install --no-install-recommends -o Dpkg::Options::=--force-confold \\
     postgresql openssh-server libpam-systemd sudo iproute2 procps
+apt-get clean
+"""
+ADD_PACKAGES = """
+mount -t proc proc /proc
+export DEBIAN_FRONTEND=noninteractive
+apt-get -qq update
+apt-get -qq install --no-install-recommends -o Dpkg::Options::=--force-confold "$@"
 apt-get clean
 """
 
@@ -60,6 +73,25 @@ def server_root(suite: str) -> Path:
                 input=run(["apt-config", "dump", "Acquire"]).stdout,
                 timeout_s=FETCH_LIMIT_S,
             )
+            making.rename(root)
+    return root
+
+
+def upgrade_root(old: int, new: int) -> Path:
+    """Return Debian 13 with two newer major versions of PostgreSQL, from later suites."""
+    base = server_root(DEBIAN_13)
+    root = base.with_name(f"{base.name}-{old}-{new}")
+    suites = {major: BEFORE_ITS_RELEASE.get(major, RELEASES[major]) for major in (old, new)}
+    sources = {RELEASES[old], RELEASES[new], *suites.values()}
+    packages = [f"postgresql-{major}" for major in suites] + [f"libpq5/{suites[new]}"]
+    with alone_in(CACHE):
+        if not root.exists():
+            making = _scratch_for(root)
+            run(["cp", "-a", base, making], timeout_s=FETCH_LIMIT_S)
+            lines = "".join(f"deb {mirror()} {suite} main\n" for suite in sorted(sources))
+            (making / "etc/apt/sources.list.d/newer.list").write_text(lines)
+            command = [*OWN_MOUNTS, "chroot", making, "sh", "-ec", ADD_PACKAGES, "sh", *packages]
+            run(command, timeout_s=FETCH_LIMIT_S)
             making.rename(root)
     return root
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from tests.lab.harness.hosts.clean_root import DEBIAN_13, server_root
+from failoverd.core.facts.versions import NEWEST_MAJOR
+from tests.lab.harness.hosts.clean_root import DEBIAN_13, server_root, upgrade_root
 from tests.lab.harness.hosts.powered import DebianServer
 from tests.lab.harness.hosts.server import HOME, ROLES, SETTINGS
 
@@ -23,6 +24,7 @@ class OnDebian13:
 class Debian13Server(OnDebian13, DebianServer):
     """Has a cluster that pg_createcluster made. Only failoverd makes standbys of these hosts."""
 
+    major = MAJOR
     service = f"postgresql@{MAJOR}-main"
     bin_dir = f"/usr/lib/postgresql/{MAJOR}/bin"
     data_dir = f"{HOME}/{MAJOR}/main"
@@ -30,12 +32,12 @@ class Debian13Server(OnDebian13, DebianServer):
 
     @property
     def data(self) -> Path:
-        return self.home / MAJOR / "main"
+        return self.home / self.major / "main"
 
     def initdb_primary(self, settings: Mapping[str, str] | None = None) -> None:
         values = {**SETTINGS, "cluster_name": self.name, **(settings or {})}
         options = [f"--pgoption={name}={value}" for name, value in values.items()]
-        self.run(["pg_createcluster", *options, MAJOR, "main"], timeout_s=120)
+        self.run(["pg_createcluster", *options, self.major, "main"], timeout_s=120)
         self.start()
         self.sql(ROLES.replace("\n", ";\n"))
 
@@ -45,3 +47,17 @@ class Debian13Server(OnDebian13, DebianServer):
 
     def finish_installation(self) -> None:
         (self.data / "pg_hba.conf").unlink()
+
+
+class ServerBeforeNewest(Debian13Server):
+    """Runs the version before the newest that failoverd supports, and also has the newest."""
+
+    major = str(NEWEST_MAJOR - 1)
+    service = f"postgresql@{major}-main"
+    bin_dir = f"/usr/lib/postgresql/{major}/bin"
+    data_dir = f"{HOME}/{major}/main"
+    server_log = f"/var/log/postgresql/postgresql-{major}-main.log"
+
+    @property
+    def lower(self) -> str:
+        return str(upgrade_root(NEWEST_MAJOR - 1, NEWEST_MAJOR))
