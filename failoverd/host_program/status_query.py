@@ -6,7 +6,7 @@ select (select system_identifier::text from pg_control_system()) as system_ident
        current_setting('server_version_num')::int as version,
        floor(extract(epoch from pg_postmaster_start_time()))::bigint::text as started,
        pg_backend_pid() as backend_pid,
-       pg_conf_load_time()::text as settings_loaded,
+       concat(pg_conf_load_time(), current_setting('effective_wal_level', true)) as settings_loaded,
        case when r.reads_settings then current_setting('data_directory') end as data_directory,
        case when r.in_recovery then null else pg_current_wal_lsn() end::text as written_lsn,
        case when not r.in_recovery then pg_current_wal_flush_lsn() end::text as flushed_lsn,
@@ -111,6 +111,9 @@ It reads no catalog and no view, so that it needs no lock once the session's cac
 functions behind the views hide the same data from a role, but skip the joins for names.
 Waiting commits are counted only if synchronous standbys are configured, or after a reload: an empty
 setting releases them only once the checkpointer has read it.
+
+`settings_loaded` changes whenever a setting may have changed. From version 19, the first logical
+slot changes `effective_wal_level` without a reload.
 
 `outcomes` has the initial of `committed`, `aborted` or `in progress` for the latest transactions.
 

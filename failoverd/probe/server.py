@@ -69,7 +69,7 @@ select string_agg(name, ' ' order by name) filter (where pending_restart) as nam
 """
 """A query for the changed settings that need a restart, and for those that logical slots need.
 
-Scanning pg_settings is slow, so it runs only after the server has reloaded its configuration.
+Scanning pg_settings is slow, so it runs only when the status shows that a setting may have changed.
 """
 
 

@@ -304,7 +304,7 @@ class ServerFacts:
     collations: str = stored("", added=True)
     """The versions of the collation libraries. Empty if they are unknown or none are used."""
     settings_loaded: str = stored("", added=True)
-    """When the monitoring session last loaded the configuration files."""
+    """A stamp that changes with each reload of the configuration, and `effective_wal_level`."""
     pending_restart: tuple[str, ...] = stored((), added=True)
     """Settings that were changed, and take effect only after a restart."""
     markers: frozenset[str] = stored(frozenset[str](), added=True)

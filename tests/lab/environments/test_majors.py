@@ -199,6 +199,24 @@ def test_slot_is_kept_although_only_the_effective_wal_level_is_logical(lab):
     assert primary.sql("select count(*) from pg_replication_slots where slot_name = 'kept'") == "1"
 
 
+def test_slot_that_turns_on_logical_decoding_while_the_daemon_runs_is_kept(lab):
+    servers = servers_of(lab, 19, 2, hot_standby_feedback="on", sync_replication_slots="on")
+    primary, standby = servers
+    conninfo = standby.sql("show primary_conninfo").replace("'", "''")
+    standby.sql(f"alter system set primary_conninfo = '{conninfo} dbname=postgres'")
+    standby.sql("select pg_reload_conf()")
+    cluster = planned(lab, servers=servers, logical_slots="keep")
+    primary.sql(MAKE_SLOTS.partition(";")[0])
+    until_synchronized(primary, [standby])
+    assert "wal_level is not logical" not in lab.monitor.failoverd("check", check=False).stdout
+
+    primary.kill9_all()
+    cluster.wait_until(lambda: cluster.status()["primary"] == "pg2", 60, "a promotion")
+    wait_until_all_stream(cluster, 180)
+
+    assert standby.sql("select count(*) from pg_replication_slots where slot_name = 'kept'") == "1"
+
+
 def test_attempt_to_reconnect_is_no_sign_of_life(lab):
     primary, *standbys = servers = trio_of(lab, 19)
     cluster = planned(lab, servers=servers, failover={"mode": "manual"})
