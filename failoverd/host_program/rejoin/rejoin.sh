@@ -341,9 +341,6 @@ make_slot() {
 # Report where each earlier timeline ended, as TIMELINE:LSN. Source:
 # src/backend/access/transam/timeline.c
 say_history() {
-	file=$DATA/pg_wal/$1.history
-	[ -r "$file" ] || return 0
-	while read -r number switch _; do
-		! is_number "$number" || say history "$number:$switch"
-	done <"$file"
+	read_parents "$DATA/pg_wal/$1.history"
+	for parent in $PARENTS; do say history "$parent"; done
 }

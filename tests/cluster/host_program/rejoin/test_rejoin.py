@@ -369,6 +369,25 @@ async def test_rejoin_keeps_an_archive_that_it_needs_but_cannot_try(
     assert (await pair.rejoin()).field("method") == "follow"
 
 
+async def test_rejoin_uses_an_archive_whose_history_file_has_padded_positions(
+    installation, work_dir, running, archive
+):
+    pair = Pair(installation, work_dir, running, restore_command=f"cp {archive}/%f %p")
+    postgres.stop(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    wal = pair.new.data_dir / "pg_wal"
+    history = wal / "00000002.history"
+    history.write_text(re.sub(r"/(\w+)", lambda low: f"/{low[1]:0>8}", history.read_text()))
+    names = [history.name, *(complete_segment(pair.new) for _ in range(2))]
+    for name in names:
+        shutil.copyfile(wal / name, archive / name).chmod(0o644)
+    postgres.sql(pair.new, "alter system set wal_keep_size = 0; select pg_reload_conf();")
+    postgres.sql(pair.new, "checkpoint; checkpoint;")
+    assert not (wal / names[1]).exists()
+    assert (await pair.rejoin()).field("method") == "follow"
+
+
 def restored_to_a_point_in_time(server):
     """Add the settings that a point-in-time restore leaves behind. They apply at the next start."""
     postgres.sql(server, "alter system set recovery_target_time = '2020-01-01';")
