@@ -20,7 +20,7 @@ select (select system_identifier::text from pg_control_system()) as system_ident
           from generate_series(1, least(8, r.next_xid - 3)) back) as outcomes,
        clients.application_sessions, clients.has_watcher, clients.is_host_shutting_down,
        case when r.in_recovery
-            then (select received_tli from pg_stat_get_wal_receiver())
+            then (select received_tli from pg_stat_get_wal_receiver() where status <> 'connecting')
             else ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int
        end as timeline,
        greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())::text as received_lsn,
@@ -83,7 +83,8 @@ select (select system_identifier::text from pg_control_system()) as system_ident
        end as replay_lag
   from (select pg_is_in_recovery() as in_recovery,
                pg_snapshot_xmax(pg_current_snapshot())::text::int8 as next_xid,
-               exists (select from pg_stat_get_wal_receiver() where pid is not null)
+               exists (select from pg_stat_get_wal_receiver()
+                        where pid is not null and status is distinct from 'connecting')
                  as has_receiver,
                pg_has_role('pg_read_all_settings', 'usage') as reads_settings offset 0) r,
        (select count(*) filter (where not starts_with(application_name, 'failoverd'))::int
@@ -114,6 +115,8 @@ setting releases them only once the checkpointer has read it.
 
 `settings_loaded` changes whenever a setting may have changed. From version 19, the first logical
 slot changes `effective_wal_level` without a reload.
+
+From version 19, a WAL receiver has a row while it is only connecting. It has received nothing.
 
 `outcomes` has the initial of `committed`, `aborted` or `in progress` for the latest transactions.
 

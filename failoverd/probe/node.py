@@ -56,7 +56,7 @@ LagSince = Callable[[Instant], float]
 
 MESSAGE_AGE = """
 select extract(epoch from clock_timestamp() - last_msg_receipt_time)::float8 as age
-  from pg_stat_get_wal_receiver()
+  from pg_stat_get_wal_receiver() where status <> 'connecting'
 """
 GLANCE_S = 0.05
 """How long a standby may take to answer that query. The second look at a hang waits for it."""

@@ -62,7 +62,7 @@ select json_build_object(
                                                    union all select max(oid) from pg_class) objects),
   'synchronous', current_setting('synchronous_standby_names'),
   'upstream', (select json_build_object('host', sender_host, 'port', sender_port, 'conninfo', conninfo)
-                 from pg_stat_wal_receiver),
+                 from pg_stat_wal_receiver where status <> 'connecting'),
   'standbys', (select coalesce(json_agg(json_build_object('name', application_name, 'address', host(client_addr), 'user', usename)), '[]')
                  from pg_stat_replication where state = 'streaming' and client_addr is not null
                   and replay_lsn is not null and application_name !~ '^failoverd_keeper_'

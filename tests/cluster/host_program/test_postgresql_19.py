@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+import re
+import socket
 import subprocess
 
 import pytest
@@ -9,6 +12,9 @@ import pytest
 from failoverd.core.readiness.comparison.setting_rules import why_set_refuses
 from failoverd.demo import postgres
 from failoverd.demo.postgres import Binaries
+from failoverd.host_program.status_query import STATUS
+from failoverd.probe.node import MESSAGE_AGE
+from failoverd.setup.scripts import read_scripts
 from tests.cluster.harness import servers
 from tests.cluster.harness.comparison import (
     append,
@@ -90,6 +96,35 @@ async def test_identical_servers_are_compared_in_full(primary, standby):
     comparison = await comparison_of(primary, standby)
     assert unexpected(comparison).keys() <= {"hosts_file"}
     assert comparison.not_compared == ()
+
+
+@pytest.fixture
+def connecting(primary, standby):
+    """Provide a restarted standby whose upstream accepts the connection, and never answers."""
+    postgres.sql(primary, "create table sent ()")  # This leaves the start of the segment.
+    has_table = "select to_regclass('sent') is not null"
+    servers.wait_until(lambda: postgres.sql(standby, has_table) == "t", "the replay")
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        conninfo = f"host=127.0.0.1 port={silent.getsockname()[1]}"
+        append(standby, "postgresql.auto.conf", f"primary_conninfo = '{conninfo}'")
+        restart(standby)
+        status = "select status from pg_stat_wal_receiver"
+        servers.wait_until(lambda: postgres.sql(standby, status) == "connecting", "an attempt")
+        yield standby
+
+
+def test_attempt_to_connect_is_no_message_from_the_primary(connecting):
+    assert postgres.sql(connecting, MESSAGE_AGE) == ""
+
+
+def test_standby_that_tries_to_connect_has_not_streamed_since_its_start(connecting):
+    query = f"select position_unknown, timeline from ({STATUS}) status"
+    assert postgres.sql(connecting, query) == "t|"
+
+
+def test_setup_sees_no_upstream_while_a_standby_tries_to_connect(connecting):
+    question = re.search(r'(?ms)^QUESTION="(.*?)"$', read_scripts("hosts/inspect_host.sh"))[1]
+    assert json.loads(postgres.sql(connecting, question))["upstream"] is None
 
 
 def test_set_refuses_the_path_of_pg_hosts_conf():
