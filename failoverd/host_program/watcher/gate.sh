@@ -166,12 +166,14 @@ is_known_tunnel() {
 	return 1
 }
 
-# Print the addresses of the SSH client, and of this server's WAL receivers and its upstream.
+# Print the addresses of the SSH client, and of this server's WAL receivers and its upstream. sudo
+# removes SSH_CONNECTION, so the daemon is also found by its SQL session.
 print_cluster_addresses() {
 	ssh_connection=${SSH_CONNECTION-}
 	printf '%s\n' "${ssh_connection%% *}"
-	replication_hosts=$(echo 'select host(client_addr) from pg_stat_replication where replay_lsn is not null
-		union select sender_host from pg_stat_wal_receiver' | sql 2) || return 0
+	replication_hosts=$(echo "select host(client_addr) from pg_stat_replication where replay_lsn is not null
+		union select host(client_addr) from pg_stat_activity where application_name ~ '^failoverd( observes)?/'
+		union select sender_host from pg_stat_wal_receiver" | sql 2) || return 0
 	for replication_host in $replication_hosts; do
 		case $replication_host in
 		*:*) echo "$replication_host" ;;
