@@ -105,6 +105,8 @@ def _rule(pair: Pair, name: str, primary: str, standby: str) -> Rule:
     )
     if name.startswith("archive_") and never_archives:
         return UNREMARKABLE
+    if name == "output_plugin_libraries" and name not in pair.standby.settings:
+        return UNREMARKABLE  # A minor release from before that setting allows every plugin.
     return rule_for(name, primary, standby)
 
 

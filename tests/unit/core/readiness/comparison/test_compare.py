@@ -80,6 +80,13 @@ def test_difference_has_its_consequence(pair, consequence):
     assert [item.consequence for item in compare(pair).differences] == [consequence]
 
 
+def test_standby_from_before_output_plugin_libraries_allows_every_plugin():
+    default = Setting("pgoutput, test_decoding", "pgoutput, test_decoding")
+    older = {"jit": Setting("on", "on")}
+    pair = pair_of("settings", {**older, "output_plugin_libraries": default}, older)
+    assert [item.consequence for item in compare(pair).differences] == ["other"]
+
+
 def test_fix_sets_each_item_of_a_list():
     (difference,) = compare(pair_with("search_path", '"$user", shop', "public")).differences
     assert "search_path = '$user', 'shop'" in difference.fixes[0].command.replace("'\"'\"'", "'")
