@@ -139,7 +139,9 @@ check_sudo_rule() {
 }
 
 # An open SSH connection outlives its key, so tell the daemon when to prove that it can still log in.
+# That waits while a scheduled shutdown forbids logins, because its switchover needs the connection.
 check_keys() {
+	[ -z "$KEYS_SUM" ] || [ ! -e /run/nologin ] || return 0
 	set +f
 	sum_files "${HOME-}"/.ssh/authorized_keys* /etc/ssh/*/"$OWNER_NAME"*
 	set -f

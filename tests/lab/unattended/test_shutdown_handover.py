@@ -40,6 +40,31 @@ def test_reboot_of_the_primarys_host_is_a_switchover_that_loses_nothing(lab):
     assert "no data was lost" in report
 
 
+def renew_connection(cluster):
+    """Make the daemon renew its connections, as it does when they are old."""
+    cluster.monitor.run(["tee", "-a", "/etc/failoverd/id_ed25519"], input="\n")
+    cluster.monitor.failoverd("check", check=False)
+
+
+def edit_authorized_keys(cluster):
+    cluster.primary.run(["sh", "-c", "echo '# edited' >>~postgres/.ssh/authorized_keys"])
+    time.sleep(65)  # The daemon must have inspected the host, which nothing shows.
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("event", [renew_connection, edit_authorized_keys])
+def test_connection_outlasts_the_minutes_in_which_a_shutdown_forbids_logins(lab, event):
+    cluster = InstalledCluster.build(lab)
+    primary = cluster.primary
+    primary.run_shutdown_command("shutdown -r +4")
+    is_forbidden = ["test", "-e", "/run/nologin"]
+    cluster.wait_until(
+        lambda: primary.run(is_forbidden, check=False).returncode == 0, 10, "logins are forbidden"
+    )
+    event(cluster)
+    reboot_primary(cluster, Shutdown.SCHEDULED_NOW)
+
+
 @pytest.mark.campaign
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_every_way_to_shut_down_hands_over_and_counts_toward_no_limit(lab, layout):
