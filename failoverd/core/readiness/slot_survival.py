@@ -82,9 +82,9 @@ def with_slot_obstacles(view: ClusterView, found: Findings, memory: Memory) -> C
 
 
 def _is_forbidden(plugin: str, differing: Mapping[str, str]) -> bool:
-    """Return whether a standby's own list of output plugins lacks this one."""
+    """Return whether a standby's own list of output plugins lacks this exact name."""
     allowed = differing.get("output_plugin_libraries", ABSENT)
-    return allowed != ABSENT and library_name(plugin) not in map(library_name, list_items(allowed))
+    return allowed != ABSENT and plugin not in list_items(allowed)
 
 
 def _obstacle_to_restart(

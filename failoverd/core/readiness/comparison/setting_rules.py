@@ -186,7 +186,7 @@ _TABLE: tuple[tuple[str, Rule], ...] = (
               lambda primary, standby: bool(_missing_libraries(primary, standby)))),
     ("output_plugin_libraries",
      _failure("logical slots could not use their output plugins",
-              lambda primary, standby: bool(_missing_libraries(primary, standby)))),
+              lambda primary, standby: bool({*list_items(primary)} - {*list_items(standby)}))),
     ("wal_level",
      _failure("replication would stop after a failover",
               lambda primary, standby: primary == "logical" or standby == "minimal")),

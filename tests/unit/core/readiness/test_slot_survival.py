@@ -155,6 +155,7 @@ def lacking(library):
         (lacking("other"), None),
         (differing("output_plugin_libraries", "pgoutput"), "output_plugin_libraries"),
         (differing("output_plugin_libraries", "pgoutput, wal2json"), None),
+        (differing("output_plugin_libraries", '"$libdir/wal2json"'), "output_plugin_libraries"),
         (differing("wal_level", "replica"), "wal_level = logical"),
         (differing("max_replication_slots", "0"), "raise that setting"),
         (differing("max_replication_slots", "1"), None),

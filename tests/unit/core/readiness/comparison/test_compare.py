@@ -55,6 +55,7 @@ def using_german(pair):
         (pair_with("max_slot_wal_keep_size", "5990", "1024"), "warning"),
         (pair_with("max_slot_wal_keep_size", "-1", "5946"), "warning"),
         (pair_with("wal_level", "replica", "logical"), "other"),
+        (pair_with("output_plugin_libraries", "wal2json", "wal2json.so"), "failure"),
         (pair_with("shared_preload_libraries", "citus", ""), "failure"),
         (pair_with("shared_preload_libraries", "a, b", "b, $libdir/a.so"), "other"),
         (pair_with("listen_addresses", "localhost, 192.0.2.11", "localhost, pg2"), "expected"),
