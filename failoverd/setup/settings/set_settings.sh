@@ -38,6 +38,7 @@ say_value() {
 }
 
 # Report what only the running server knows: its settings, and how much of each limit it uses.
+# Logical slots are reported only before version 19, where they depend on wal_level.
 say_running() {
 	output=$(printf '%s\n' "select 'running=' || json_build_array(lower(name), vartype, coalesce(unit, ''), context, source,
 		  case when context = 'postmaster' then encode(textsend(setting), 'hex') else '' end)
@@ -49,7 +50,8 @@ say_running() {
 		  from pg_stat_activity where backend_type = 'client backend'
 		union all select 'synchronous=' || current_setting('synchronous_standby_names') where not pg_is_in_recovery()
 		union all select 'receivers=' || count(*) from pg_stat_replication where sync_state in ('sync', 'quorum')
-		union all select 'logical_slot=' || slot_name from pg_replication_slots where slot_type = 'logical';" | sql) || {
+		union all select 'logical_slot=' || slot_name from pg_replication_slots
+		 where slot_type = 'logical' and current_setting('effective_wal_level', true) is null;" | sql) || {
 		say not_running "$(complaint "$output")"
 		return 1
 	}

@@ -127,5 +127,12 @@ def test_setup_sees_no_upstream_while_a_standby_tries_to_connect(connecting):
     assert json.loads(postgres.sql(connecting, question))["upstream"] is None
 
 
+def test_set_knows_that_no_logical_slot_needs_wal_level(primary):
+    postgres.sql(primary, "select pg_create_logical_replication_slot('kept', 'test_decoding')")
+    script = read_scripts("settings/set_settings.sh")
+    queries = re.search(r'(?s)"(select \'running=.*?)" \| sql', script)[1]
+    assert "logical_slot=" not in postgres.sql(primary, queries)
+
+
 def test_set_refuses_the_path_of_pg_hosts_conf():
     assert "each node has its own value" in why_set_refuses("hosts_file")
