@@ -10,8 +10,8 @@ from failoverd.core.facts.cluster import ControlState, Outcome
 from failoverd.core.facts.evidence import CommandRun, Evidence, FenceProof, ProofKind
 from failoverd.core.facts.values import Instant, NodeName
 from failoverd.effects.attempt import Attempt
-from failoverd.probe.host import reach_outcome
 from failoverd.text import listed
+from failoverd.transport.host_facts import reach_outcome
 
 HOST_PROBE_S, REACH_S = 0.5, 1.0
 SAMPLE_INTERVAL_S = 0.4

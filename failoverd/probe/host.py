@@ -19,7 +19,7 @@ from failoverd.core.facts.values import Instant
 from failoverd.transport.addresses import fallback_address
 from failoverd.transport.budget import Lane
 from failoverd.transport.host import LATE_S, Host, HostAnswer
-from failoverd.transport.host_facts import host_facts
+from failoverd.transport.host_facts import host_facts, reach_outcome
 from failoverd.transport.postgres import Monotonic
 
 ROUND_TRIP_S = 1.0
@@ -130,12 +130,6 @@ async def reach(
     return Look(reach_outcome(answer), began, ended, answer.field("answer"))
 
 
-def reach_outcome(answer: HostAnswer) -> Outcome:
-    """Return what a host's reply to `reach` says about the server that it contacted."""
-    status = answer.field("answer") if answer.done else ""
-    return _REACH.get(status, Outcome.NOT_TRIED)
-
-
 async def reach_node(
     host: Host, arguments: Mapping[str, str], monotonic: Monotonic, timeout_s: float
 ) -> Look:
@@ -151,14 +145,6 @@ async def reach_node(
     )
     is_name_better = by_name.outcome in SPOKE or by_address.outcome is Outcome.NOT_TRIED
     return by_name if is_name_better else by_address
-
-
-_REACH = {
-    "accepting": Outcome.OK,
-    "rejecting": Outcome.REJECTED,
-    "nobody": Outcome.REFUSED,
-    "no_response": Outcome.TIMED_OUT,
-}
 
 
 def _failed_host_probe(answer: HostAnswer, began: Instant, ended: Instant) -> Look:

@@ -141,3 +141,17 @@ def _required_field(answer: HostAnswer, name: str) -> str:
 def _process(line: str) -> tuple[int, str]:
     pid, state = line.split()
     return int(pid), state
+
+
+_REACH = {
+    "accepting": Outcome.OK,
+    "rejecting": Outcome.REJECTED,
+    "nobody": Outcome.REFUSED,
+    "no_response": Outcome.TIMED_OUT,
+}
+
+
+def reach_outcome(answer: HostAnswer) -> Outcome:
+    """Return what a host's reply to `reach` says about the server that it contacted."""
+    status = answer.field("answer") if answer.done else ""
+    return _REACH.get(status, Outcome.NOT_TRIED)
