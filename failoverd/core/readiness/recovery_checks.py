@@ -102,7 +102,7 @@ def _unknown_tunnels(node: NodeName, gate: GateStatus) -> Check | None:
         as_root(
             node,
             f"systemctl edit {shell_word(gate.shutdown_unit)}",
-            "under [Unit], add After= with the unit that runs the tunnel",
+            "under [Unit], add After= with the running service of each tunnel on this host",
         ),
     )
 

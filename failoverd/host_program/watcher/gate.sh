@@ -131,40 +131,55 @@ announces_shutdown() {
 		for tunnel in $(list_tunnel_units); do
 			grep -q -F -e " $tunnel" "/etc/systemd/system/$name" || say unordered_tunnel "$tunnel"
 		done
-		# Only the operator knows the unit of another tunnel, and orders it in a drop-in.
-		set +f
-		grep -q -s '^After=.' "/etc/systemd/system/$name.d"/*.conf || say_unknown_tunnels "$name"
+		say_unknown_tunnels "$name"
 	)
 }
 
 # say_unknown_tunnels SHUTDOWN_UNIT: report each tunnel interface that carries the route to the SSH
-# client or to a replication peer, unless a known unit can have created it.
+# client or to a replication peer, unless every tunnel has a unit that outlasts the switchover. Only
+# root could find out which process holds an interface, so units and interfaces are counted.
 say_unknown_tunnels() {
-	set -f
-	known_units=$(list_tunnel_units) interfaces=' '
+	known_units=$(list_tunnel_units) interfaces=' ' unclaimed=0
 	for entry in $(timeout -k 1 2 ip -d -o link show 2>/dev/null |
 		sed -n -E 's/^[0-9]+: ([A-Za-z0-9_.-]+)[:@].*\\ +(tun|wireguard|xfrm|vti6?|ovpn|ovpn-dco)( .*)?$/\2:\1/p'); do
-		is_known_tunnel "${entry%:*}" "${entry#*:}" "$known_units" || interfaces="$interfaces${entry#*:} "
+		is_known_tunnel "${entry%:*}" "${entry#*:}" "$known_units" ||
+			interfaces="$interfaces${entry#*:} " unclaimed=$((unclaimed + 1))
 	done
-	[ "$interfaces" != ' ' ] || return 0
+	{ [ "$unclaimed" != 0 ] && ! has_tunnel_units "$unclaimed" "$1"; } || return 0
 	for route_address in $(print_cluster_addresses); do
 		interface=$(timeout -k 1 2 ip -o route get "$route_address" 2>/dev/null | sed -n 's/.* dev \([^ ]*\).*/\1/p')
 		case $interfaces in *" $interface "*) say unknown_tunnel "$interface" shutdown_unit "$1" ;; esac
 	done
 }
 
-# is_known_tunnel KIND INTERFACE UNITS: succeed if one of those units can have created the interface.
-# Only root could find out which process holds it.
+# is_known_tunnel KIND INTERFACE UNITS: succeed if one of those units is the one for this interface.
 is_known_tunnel() {
 	for known_unit in $3; do
 		case $1:$2:$known_unit in
 		*:"wg-quick@$2.service" | *:tailscale*:tailscaled.* | *:wt*:netbird.* | *:zt*:zerotier-one.*) return 0 ;;
-		tun:*:openvpn* | ovpn*:*:openvpn* | tun:*:tinc@* | tun:*:nebula*) return 0 ;;
 		xfrm:*:strongswan* | xfrm:*:ipsec.* | vti*:*:strongswan* | vti*:*:ipsec.*) return 0 ;;
 		esac
 	done
 	return 1
 }
+
+# has_tunnel_units COUNT SHUTDOWN_UNIT: succeed if that many running services can each have created
+# one interface. They are known ones, and those that the operator has ordered in a drop-in.
+has_tunnel_units() (
+	set +f
+	ordered=" $(sed -n 's/^ *After *= *//p' "/etc/systemd/system/$2.d"/*.conf 2>/dev/null | tr '\t\r\n' '   ') "
+	running=0
+	for link in /run/systemd/units/invocation:*.service; do
+		link=${link#*/invocation:}
+		case $link in
+		openvpn*@?* | tinc@?* | nebula*) ;;
+		*) case $ordered in *" $link "*) ;; *) continue ;; esac ;;
+		esac
+		case $link in systemd-networkd.service | NetworkManager.service) exit 0 ;; esac
+		running=$((running + 1))
+	done
+	[ "$running" -ge "$1" ]
+)
 
 # Print the addresses of the SSH client, and of this server's WAL receivers and its upstream. sudo
 # removes SSH_CONNECTION, so the daemon is also found by its SQL session.

@@ -6,7 +6,7 @@ import pytest
 
 from tests.lab.harness.clusters.installed import InstalledCluster
 from tests.lab.harness.hosts.powered import DebianServer, PoweredMonitor
-from tests.lab.unattended.shutdowns import reboot_primary
+from tests.lab.unattended.shutdowns import reboot_primary, shutdown_unit
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(500)]
 
@@ -48,10 +48,13 @@ def outer_address(host):
     return host.address.replace("192.0.2.", "198.51.100.")
 
 
-def connect(host, peer, port, key):
+def connect(host, peer, port, key, template="openvpn-server"):
     values = {"address": host.address, "peer": peer.address, "port": port}
     values |= {"outer": outer_address(host), "outer_peer": outer_address(peer)}
-    unit = f"openvpn-server@{peer.name}.service"
+    unit = f"{template}@{peer.name}.service"
+    if template != "openvpn-server":
+        original = "/lib/systemd/system/openvpn-server@.service"
+        host.run(["cp", original, f"/etc/systemd/system/{template}@.service"])
     files = {
         "/etc/openvpn/server/key": key,
         f"/etc/openvpn/server/{peer.name}.conf": CONFIGURATION.format(**values),
@@ -92,5 +95,27 @@ def test_setup_orders_a_tunnel_that_check_has_named(lab):
     monitor.failoverd("setup", "--yes", timeout_s=300)
 
     assert "would stop" not in monitor.failoverd_output("check")
+    cluster.wait_until_protected()
+    reboot_primary(cluster)
+
+
+def test_unknown_tunnel_beside_a_known_one_is_named_until_its_unit_is_ordered(lab):
+    cluster = TunnelCluster.build(lab, kind=TunnelServer)
+    (primary, standby), monitor = cluster.servers, cluster.monitor
+    key = primary.run(["openvpn", "--genkey", "secret"]).stdout
+    connect(primary, standby, 1194, key)
+    connect(standby, primary, 1194, key)
+    connect(primary, monitor, 1195, key, "own-vpn")
+    connect(monitor, primary, 1195, key)
+    monitor.failoverd("setup", "--yes", timeout_s=300)
+    drop_in = f"/etc/systemd/system/{shutdown_unit(primary)}.d/override.conf"
+
+    for service, is_named in (("typo@monitor", True), ("own-vpn@monitor", False)):
+        text = f"[Unit]\nAfter={service}.service\n"
+        primary.run(["install", "-D", "-m", "644", "/dev/stdin", drop_in], input=text)
+        primary.systemctl("daemon-reload")
+        assert ("goes through tun" in monitor.failoverd_output("check")) is is_named
+
+    cluster.sync()
     cluster.wait_until_protected()
     reboot_primary(cluster)

@@ -25,8 +25,11 @@ say() {{ printf '%s=%s\\n' "$@"; }}
 name_real_unit() {{ :; }}
 name_watcher_unit() {{ WATCHER_NAME=failoverd-watcher-postgresql.service; }}
 sql() {{ echo "$PEER"; }}
-ordered() {{ : >"multi-user.target.wants/$1" && echo "After=sshd.service $1" >>{UNIT}; }}
+runs() {{ mkdir -p /run/systemd/units && ln -s id "/run/systemd/units/invocation:$1"; }}
+ordered() {{ runs "$1" && echo "After=sshd.service $1" >>{UNIT}; }}
+by_hand() {{ echo "After=$*" >>{UNIT}.d/override.conf; }}
 """
+TWO = "ip tuntap add vpn1 mode tun;"
 INSIDE, OUTSIDE = "10.8.0.2", "10.1.0.2"
 
 
@@ -40,7 +43,12 @@ INSIDE, OUTSIDE = "10.8.0.2", "10.1.0.2"
         (INSIDE, "", "ordered openvpn-client@site.service", False),
         (INSIDE, "", "ordered wg-quick@vpn0.service", False),
         (INSIDE, "", "ordered wg-quick@wg0.service; ordered tailscaled.service", True),
-        (INSIDE, "", f"echo After=own-vpn.service >{UNIT}.d/override.conf", False),
+        (INSIDE, "", "runs own.service; by_hand own.service", False),
+        (INSIDE, "", "runs own.service; by_hand onw.service", True),
+        (INSIDE, "", f"{TWO} ordered openvpn-client@site.service; runs own.service", True),
+        (INSIDE, "", f"{TWO} runs a.service; runs b.service; by_hand a.service", True),
+        (INSIDE, "", f"{TWO} runs a.service; runs b.service; by_hand a.service b.service", False),
+        (INSIDE, "", f"{TWO} runs NetworkManager.service; by_hand NetworkManager.service", False),
     ],
 )
 def test_tunnel_is_named_only_if_it_is_used_and_not_ordered(client, peer, preparation, is_named):
