@@ -365,8 +365,8 @@ def _login_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
             note = f"if sshd is running, look for overload, or for a firewall in front of {host}"
         if look.outcome is Outcome.LOST:
             note = (
-                "if sshd is running, it may be rejecting failoverd's address after failed logins:"
-                " see its log"
+                "if sshd is running, see its log: a scheduled shutdown forbids logins, and failed"
+                " logins can get failoverd's address rejected"
             )
         return as_root(node, "systemctl start ssh || systemctl start sshd", note)
     if login is None or not login.public_key:

@@ -420,7 +420,10 @@ def settings(survey: Survey, node: NodeName, server: ServerReadiness) -> Check |
     problems = [] if unlike is None else [unlike]
     if server.has_login_trigger and node == survey.primary:
         sentence = "if the login event trigger writes, failoverd cannot log in while commits hang"
-        fix = here("let that trigger return at once for failoverd's roles and for postgres")
+        fix = here(
+            "let that trigger return at once for failoverd's monitoring and replication roles",
+            "in failoverd's database, psql lists it with \\dy",
+        )
         problems.append(warns(decisions.LOGIN_TRIGGER, sentence, fix))
     if (major := server.version // 10000) > NEWEST_MAJOR:
         sentence = f"failoverd is tested only up to PostgreSQL {NEWEST_MAJOR}, and this is {major}"
