@@ -103,6 +103,7 @@ keep_unarchived_wal() {
 }
 
 # A pg_wal on a volume of its own may hold more than fits, and must not fill the other volume.
+# shellcheck disable=SC2153 # the rejoin sets WORK
 has_room_for_unarchived_wal() {
 	[ "$(stat -c %d "$DATA/pg_wal/")" != "$(stat -c %d "$WORK")" ] || return 0
 	unsaved=0
