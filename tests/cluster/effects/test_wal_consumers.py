@@ -13,6 +13,7 @@ import pytest
 from failoverd.core.facts.values import NodeName
 from failoverd.demo import postgres
 from failoverd.effects.attempt import Attempt
+from failoverd.effects.rejoin import SENDS
 from failoverd.effects.wal_consumers import consumer_arguments, disconnected_text, find_consumers
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
@@ -101,3 +102,10 @@ async def test_stalled_standby_is_disconnected_while_another_is_ahead(installati
         )
         assert answer.field("control_state") == "shut down", answer.run.output
         assert answer.fields["disconnected"] == (str(consumer.pid),)
+
+
+async def test_rejoin_takes_no_other_receiver_for_its_standby(primary, tmp_path):
+    attempt = Attempt(effect_context(primary), PG1, "not_rejoined")
+    with consuming(primary, "pg2", "pg_receivewal", "-D", tmp_path, "--synchronous"):
+        answer = await attempt.select(SENDS, "pg2")
+    assert (answer.row["sends"], answer.row["connected_s"]) == (True, None)

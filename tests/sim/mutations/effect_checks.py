@@ -25,7 +25,7 @@ WITHOUT_DEFECT = {
     "primary_record": 2,
     "promote": 15,
     "refresh": 8,
-    "rejoin": 23,
+    "rejoin": 24,
     "repoint": 11,
     "retain_wal": 2,
     "salvage": 9,
