@@ -225,7 +225,7 @@ next-installations: .venv/ready ## test random installation variants for four mi
 	  --seconds 240 --at-hand
 
 versions: .venv/ready ## test each PostgreSQL major version (downloaded once), each Python version and a newer etcd and PgBouncer (root)
-	$(BIN)/pytest -m lab tests/lab/environments/test_majors.py tests/lab/install/test_upgrade_to_newest_major.py
+	$(BIN)/pytest -m lab tests/lab/environments/test_majors.py tests/lab/environments/test_newest_major.py
 	tests/lab/other-pythons $(PYTHONS)
 	tests/lab/other-etcd
 	tests/lab/other-pgbouncer

@@ -48,16 +48,19 @@ class Debian13Server(OnDebian13, DebianServer):
     def finish_installation(self) -> None:
         (self.data / "pg_hba.conf").unlink()
 
+    def start_at_boot(self, *, enabled: bool) -> None:
+        start = self.path(f"/etc/postgresql/{self.major}/main/start.conf")
+        start.write_text("auto\n" if enabled else "manual\n")
 
-class ServerBeforeNewest(Debian13Server):
-    """Runs the version before the newest that failoverd supports, and also has the newest."""
 
-    major = str(NEWEST_MAJOR - 1)
-    service = f"postgresql@{major}-main"
-    bin_dir = f"/usr/lib/postgresql/{major}/bin"
-    data_dir = f"{HOME}/{major}/main"
-    server_log = f"/var/log/postgresql/postgresql-{major}-main.log"
-
-    @property
-    def lower(self) -> str:
-        return str(upgrade_root(NEWEST_MAJOR - 1, NEWEST_MAJOR))
+def recent_server(major: int) -> type[Debian13Server]:
+    """Return a host that has the two newest supported versions, and runs this one."""
+    attributes = {
+        "major": str(major),
+        "service": f"postgresql@{major}-main",
+        "bin_dir": f"/usr/lib/postgresql/{major}/bin",
+        "data_dir": f"{HOME}/{major}/main",
+        "server_log": f"/var/log/postgresql/postgresql-{major}-main.log",
+        "lower": property(lambda _: str(upgrade_root(NEWEST_MAJOR - 1, NEWEST_MAJOR))),
+    }
+    return type(f"ServerOf{major}", (Debian13Server,), attributes)

@@ -1,10 +1,11 @@
-"""A major upgrade with Debian's tools, from the version before the newest supported one."""
+"""Hosts that boot with the newest supported version: the scenarios, and the upgrade to it."""
 
 import pytest
 
 from failoverd.core.facts.versions import NEWEST_MAJOR
 from tests.lab.harness.clusters.installed import InstalledCluster
-from tests.lab.harness.hosts.debian_13 import ServerBeforeNewest
+from tests.lab.harness.hosts.debian_13 import recent_server
+from tests.lab.unattended.scenarios import SCENARIOS, SHORTENED_SETTINGS, survive_and_repair
 from tests.lab.unattended.shutdowns import reboot_primary
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(1800)]
@@ -20,8 +21,20 @@ def create_primary(cluster):
 
 
 @pytest.mark.parametrize("keeper", [False, True], ids=["async", "keeper"])
+def test_cluster_survives_every_scenario_in_turn(lab, keeper):
+    kind, settings = recent_server(NEWEST_MAJOR), SHORTENED_SETTINGS
+    cluster = InstalledCluster.build(
+        lab, kind=kind, create=create_primary, keeper=keeper, settings=settings
+    )
+    assert cluster.primary.sql("show server_version").startswith(str(NEWEST_MAJOR))
+    for scenario in SCENARIOS:
+        print(scenario.name, survive_and_repair(scenario, cluster))  # noqa: T201
+    cluster.assert_never_two_primaries()
+
+
+@pytest.mark.parametrize("keeper", [False, True], ids=["async", "keeper"])
 def test_upgraded_cluster_survives_a_reboot_and_a_lost_host(lab, keeper):
-    kind = ServerBeforeNewest
+    kind = recent_server(NEWEST_MAJOR - 1)
     cluster = InstalledCluster.build(lab, kind=kind, create=create_primary, keeper=keeper)
     pg1, pg2 = cluster.servers
 
