@@ -83,15 +83,18 @@ async def are_cut_off(attempt: Attempt, standbys: Iterable[NodeName]) -> bool:
     """Return whether these standbys cannot notice that the node has stopped.
 
     Their hosts get no response from it, and no WAL receiver advances. Such a standby shows a stream
-    until wal_receiver_timeout.
+    until wal_receiver_timeout. A hung server looks the same to it, so the node's port must also
+    refuse our own connection.
     """
     address = attempt.node.address
     request = {"host": address.host, "port": str(address.port), "seconds": f"{REACH_S:.1f}"}
-    receivers, answers = await asyncio.gather(
+    own, receivers, answers = await asyncio.gather(
+        attempt.select(RECEIVED),
         _active_receivers(attempt),
         asyncio.gather(*(attempt.at(s).ask("reach", 2 * REACH_S, **request) for s in standbys)),
     )
-    return receivers is None and all(reach_outcome(a) is Outcome.TIMED_OUT for a in answers)
+    is_closed = own.look.outcome is Outcome.REFUSED and receivers is None
+    return is_closed and all(reach_outcome(a) is Outcome.TIMED_OUT for a in answers)
 
 
 async def skip_probe() -> None:
