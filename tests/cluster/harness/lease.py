@@ -99,13 +99,7 @@ class GatedPrimary:
         return await self.host.act("dead_man_arm", **{**arguments, **more})
 
     async def arm(self, *peers: Server, **more: str) -> HostAnswer:
-        """Arm the switch, and retry once as the daemon would.
-
-        The host gives up if its watcher needs three seconds to connect, as on a busy machine.
-        """
         answer = await self.try_to_arm(*peers, **more)
-        if answer.field("verdict") == "not_armed":
-            answer = await self.try_to_arm(*peers, **more)
         assert answer.done, answer.run.output
         return answer
 
