@@ -413,8 +413,8 @@ def concern_of_setting(name: str) -> Concern:
 def settings(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """The server has no [setting that harms a failover](#settings-that-harm-a-failover).
 
-    Its `wal_level` is at least the primary's, and it preloads the same libraries. failoverd is
-    tested on its major version.
+    Its `wal_level` is high enough to replace the primary, and it preloads the same libraries.
+    failoverd is tested on its major version.
     """
     unlike = report(node, harmful_differences(survey, node, "settings"))
     problems = [] if unlike is None else [unlike]

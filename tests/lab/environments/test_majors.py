@@ -199,6 +199,26 @@ def test_slot_is_kept_although_only_the_effective_wal_level_is_logical(lab):
     assert primary.sql("select count(*) from pg_replication_slots where slot_name = 'kept'") == "1"
 
 
+def test_standby_with_wal_level_replica_continues_the_slot_of_a_logical_primary(lab):
+    servers = primary, standby = servers_of(lab, 19, 2)
+    primary.configure({"wal_level": "logical"})
+    primary.pg_ctl_stop()
+    primary.start()
+    standby.wait_until_streaming()
+    primary.sql(MAKE_SLOTS.partition(";")[0])
+    cluster = planned(lab, servers=servers, logical_slots="keep")
+    until_synchronized(primary, [standby])
+    assert "All is well" in lab.monitor.failoverd("check").stdout
+
+    primary.kill9_all()
+    cluster.wait_until(lambda: cluster.status()["primary"] == "pg2", 60, "a promotion")
+    wait_until_all_stream(cluster, 180)
+
+    assert standby.sql("show wal_level") == "replica"
+    delivered = int(standby.sql(DELIVERED))
+    cluster.wait_until(lambda: int(standby.sql(DELIVERED)) > delivered, 30, "new rows are decoded")
+
+
 def test_slot_that_turns_on_logical_decoding_while_the_daemon_runs_is_kept(lab):
     servers = servers_of(lab, 19, 2, hot_standby_feedback="on", sync_replication_slots="on")
     primary, standby = servers

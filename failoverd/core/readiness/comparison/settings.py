@@ -107,6 +107,9 @@ def _rule(pair: Pair, name: str, primary: str, standby: str) -> Rule:
         return UNREMARKABLE
     if name == "output_plugin_libraries" and name not in pair.standby.settings:
         return UNREMARKABLE  # A minor release from before that setting allows every plugin.
+    has_effective_level = "effective_wal_level" in pair.standby.settings
+    if name == "wal_level" and standby == "replica" and has_effective_level:
+        return UNREMARKABLE  # From version 19, a logical slot turns on logical decoding.
     return rule_for(name, primary, standby)
 
 

@@ -88,6 +88,13 @@ def test_standby_from_before_output_plugin_libraries_allows_every_plugin():
     assert [item.consequence for item in compare(pair).differences] == ["other"]
 
 
+@pytest.mark.parametrize(("level", "consequence"), [("replica", "other"), ("minimal", "failure")])
+def test_standby_with_an_effective_wal_level_needs_only_replica(level, consequence):
+    logical = {name: Setting("logical", "logical") for name in ("wal_level", "effective_wal_level")}
+    pair = pair_of("settings", logical, {**logical, "wal_level": Setting(level, level)})
+    assert [item.consequence for item in compare(pair).differences] == [consequence]
+
+
 def test_fix_sets_each_item_of_a_list():
     (difference,) = compare(pair_with("search_path", '"$user", shop', "public")).differences
     assert "search_path = '$user', 'shop'" in difference.fixes[0].command.replace("'\"'\"'", "'")
