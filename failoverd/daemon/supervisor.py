@@ -234,6 +234,7 @@ class Supervisor:
                 # A stop that arrives later in a reload needs another run, in order to let go.
                 is_last_run = self._stopping
                 await self._let_go(group)
+                self._pass_on_connections()
                 for task in background:
                     task.cancel()
                 if not self._stopping:
@@ -249,6 +250,13 @@ class Supervisor:
             event = self._queue.get_nowait()
             if isinstance(event, _SubmittedCommand) and not event.answer.done():
                 event.answer.set_result(WATCHED_NO_MORE)
+
+    def _pass_on_connections(self) -> None:
+        """Prepare a pending reload. Cancelling the old calls first would end their connections."""
+        if self._pending_setup is not None and not self._stopping:
+            for name, node in self._pending_setup.nodes.items():
+                if name in self.nodes:
+                    node.host.inherit(self.nodes[name].host)
 
     async def _close_connections(self) -> None:
         for node in self.nodes.values():

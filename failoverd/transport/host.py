@@ -283,6 +283,9 @@ class Host(abc.ABC):
     def log_in_again(self) -> None:  # noqa: B027  # optional for subclasses
         """Make the next call use a new login. Calls in progress continue."""
 
+    def inherit(self, previous: Host) -> None:  # noqa: B027  # optional for subclasses
+        """Take what must outlive a reload from the host that this one replaces."""
+
     def set_priority(self, priority: Priority) -> None:  # noqa: B027  # optional for subclasses
         """State how important it is that the next call does not have to log in first."""
 

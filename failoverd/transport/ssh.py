@@ -256,6 +256,8 @@ class SshHost(Host):
         self._pool = SshConnectionPool(monotonic) if pool is None else pool
         self._address = address
         self._open: list[_Line] = []
+        self._inherited: list[_Line] = []
+        """Connections from before a reload, which are used only if a new login is refused."""
         self._max_calls = SESSIONS_AT_ONCE
         """The number of concurrent calls per connection that this host's sshd appears to allow."""
         self._attempt: asyncio.Task[_Line] | None = None
@@ -372,7 +374,8 @@ class SshHost(Host):
         except BaseException as error:
             is_new = line.opened_at > max(called_at, self._monotonic() - NEW_FOR_S)
             was_cut_short = is_new and isinstance(error, asyncio.CancelledError)
-            line.dropped = line.dropped or not was_cut_short
+            # A reload cancels the calls on a connection that another host has inherited.
+            line.dropped = line.dropped or (line in self._open and not was_cut_short)
             raise
         finally:
             line.calls -= 1
@@ -388,12 +391,23 @@ class SshHost(Host):
     def log_in_again(self) -> None:
         _drop(self._open)
 
+    def inherit(self, previous: Host) -> None:
+        """Keep the old connections, because a scheduled shutdown may forbid a new login."""
+        if isinstance(previous, SshHost) and previous.login == self.login:
+            lines = previous.give_up_connections()
+            self._inherited += lines
+
+    def give_up_connections(self) -> list[_Line]:
+        """Forget all connections without closing them, and return them."""
+        lines, self._open, self._inherited = self._open + self._inherited, [], []
+        return lines
+
     def end_login_pause(self) -> None:
-        if (last := self._refusals.get(self._login)) is not None:
-            self._refusals[self._login] = _Refusal(last.error, self._monotonic(), last.files)
+        if (last := self._refusals.get(self.login)) is not None:
+            self._refusals[self.login] = _Refusal(last.error, self._monotonic(), last.files)
 
     @property
-    def _login(self) -> tuple[str, int, str, Path, Path]:
+    def login(self) -> tuple[str, int, str, Path, Path]:
         ssh = self._address.ssh
         return self._address.host, ssh.port, ssh.user, ssh.key, ssh.host_keys
 
@@ -468,13 +482,27 @@ class SshHost(Host):
         event loop.
         """
         try:
-            line = await self._connect_unless_paused()
+            line = await self._connect_or_fall_back()
+            _drop(self._inherited)
+            self._inherited = []
             self._open.append(line)
-            self._used_at = line.opened_at
+            self._used_at = self._monotonic()
             self._pool.add(self)
             return line
         finally:
             self._attempt = None
+
+    async def _connect_or_fall_back(self) -> _Line:
+        """Log in. If that is refused, return an inherited connection, which is due for renewal."""
+        try:
+            return await self._connect_unless_paused()
+        except (asyncssh.PermissionDenied, asyncssh.ConnectionLost):
+            line = next((line for line in self._inherited if line.usable), None)
+            if line is None:
+                raise
+            self._inherited.remove(line)
+            line.opened_at = Instant(-math.inf)
+            return line
 
     async def _connect_unless_paused(self) -> _Line:
         """Log in over SSH, unless recent attempts were refused.
@@ -483,7 +511,7 @@ class SshHost(Host):
         the host, so that sshd does not block this address. A change to the key or the known hosts
         file ends that pause.
         """
-        ssh, login = self._address.ssh, self._login
+        ssh, login = self._address.ssh, self.login
         last, files = self._refusals.get(login), _modification_times(ssh)
         if last is not None and self._monotonic() < last.paused_until and files == last.files:
             raise last.error.with_traceback(None)
@@ -547,7 +575,7 @@ class SshHost(Host):
             attempt.cancel()
             await asyncio.wait([attempt], timeout=CLOSE_GRACE_S)
             self._attempt = None  # in case it was cancelled before it started
-        lines, self._open = self._open, []
+        lines = self.give_up_connections()
         self._pool.remove(self)
         for line in lines:
             line.dropped = True

@@ -291,6 +291,46 @@ async def test_old_connection_is_kept_for_a_while_if_its_renewal_is_refused(
 
 
 @needs_sshd
+async def test_connection_outlives_reloads_only_while_logins_are_refused(sshd, keys, connect):
+    address = keys.address(sshd.port)
+    host = connect(address)
+    assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
+    first = set(sshd.sessions())
+    authorized = keys.authorized.read_text()
+    keys.authorized.write_text("")
+
+    async def reload(previous):
+        waiting = asyncio.create_task(previous.call("reach", REACH, timeout_s=10))
+        await asyncio.sleep(0)
+        successor = connect(address)
+        successor.inherit(previous)
+        waiting.cancel()
+        await previous.close()
+        return successor
+
+    host = await reload(await reload(host))
+    assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
+    host = await reload(host)
+    assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
+
+    keys.authorized.write_text(authorized)
+    host = await reload(host)
+    host.end_login_pause()
+    assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
+    await until(lambda: first.isdisjoint(sshd.sessions()), "a new login has replaced the first")
+
+
+@needs_sshd
+async def test_connection_is_not_inherited_by_another_login(sshd, keys, connect):
+    address = keys.address(sshd.port)
+    before = connect(address)
+    assert (await before.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
+    after = connect(with_other(address, key_file=keys.of_host))
+    after.inherit(before)
+    assert (await after.call("reach", REACH, timeout_s=10)).outcome is Outcome.MISCONFIGURED
+
+
+@needs_sshd
 async def test_wrong_host_key_is_rejected(sshd, keys, connect):
     host = connect(keys.address(sshd.port, known_key=keys.of_client))
     answer = await host.call("reach", REACH, timeout_s=10)

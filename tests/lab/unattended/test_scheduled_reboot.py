@@ -1,4 +1,4 @@
-"""A scheduled reboot is a switchover although logins are refused when a connection is renewed."""
+"""A scheduled reboot is a switchover although logins are refused at a renewal or a reload."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ import pytest
 
 from failoverd.transport.ssh import RENEWED_AFTER_S
 from tests.lab.harness.clusters.installed import InstalledCluster
-from tests.lab.unattended.shutdowns import assert_handed_over
+from tests.lab.unattended.shutdowns import assert_handed_over, reboot_primary
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(1200)]
 
 NOTICE_S, MARGIN_S = 360, 50
+REFUSED = "Access denied for user postgres by PAM"
 
 
 def sleep_until(moment: float) -> None:
@@ -29,7 +30,7 @@ def test_connection_outlives_its_renewal_in_the_last_five_minutes(lab):
     def is_renewal_refused() -> bool:
         cluster.monitor.failoverd_output("check")  # The checks renew an old connection.
         log = old.run(["cat", "/var/log/sshd.log"]).stdout
-        return "Access denied for user postgres by PAM" in log
+        return REFUSED in log
 
     sleep_until(renewal_at + MARGIN_S - NOTICE_S)
     old.run_shutdown_command("shutdown -r +6")
@@ -41,3 +42,20 @@ def test_connection_outlives_its_renewal_in_the_last_five_minutes(lab):
 
     assert_handed_over(cluster, old, since)
     cluster.wait_until_protected()
+
+
+def test_connection_outlives_reloads_in_the_last_five_minutes(lab):
+    cluster = InstalledCluster.build(lab)
+    old = cluster.primary
+
+    def count_refusals() -> int:
+        return old.run(["cat", "/var/log/sshd.log"]).stdout.count(REFUSED)
+
+    old.run_shutdown_command("shutdown -h +4")
+    for delay in ("61s", "62s"):
+        before = count_refusals()
+        cluster.reconfigure({"rejoin_delay": delay})
+        cluster.wait_until(lambda n=before: count_refusals() > n, 30, "a login is refused")
+    cluster.wait_until_protected()
+
+    reboot_primary(cluster)
