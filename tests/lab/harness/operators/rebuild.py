@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import subprocess
+from pathlib import Path
 from typing import Any
 
 from tests.lab.harness import python_tree
@@ -96,7 +98,13 @@ def wait_for_result(cluster: QuickCluster, node: str, timeout_s: float = 180) ->
 
 
 def base_backups(host: DatabaseHost) -> set[int]:
-    return {process.outer_pid for process in host.processes("pg_basebackup")}
+    """Return the processes that copy. The readiness checks run the program too, for its version."""
+    pids = set()
+    for process in host.processes("pg_basebackup"):
+        with contextlib.suppress(OSError):
+            if "-D" in Path(f"/proc/{process.outer_pid}/cmdline").read_text().split("\0"):
+                pids.add(process.outer_pid)
+    return pids
 
 
 def assert_has_all_rows(standby: DatabaseHost, primary: DatabaseHost, table: str) -> None:
