@@ -84,12 +84,19 @@ def test_reboot_through_a_tunnel_is_a_switchover(lab, keeper):
     reboot_primary(cluster)
 
 
-def test_setup_orders_a_tunnel_that_check_has_named(lab):
+def with_tunnel_added_after_setup(lab):
+    """Return a cluster whose two nodes have just got a tunnel, and that tunnel's key."""
     cluster = TunnelCluster.build(lab, kind=TunnelServer)
-    (primary, standby), monitor = cluster.servers, cluster.monitor
+    primary, standby = cluster.servers
     key = primary.run(["openvpn", "--genkey", "secret"]).stdout
     connect(primary, standby, 1194, key)
     connect(standby, primary, 1194, key)
+    return cluster, key
+
+
+def test_setup_orders_a_tunnel_that_check_has_named(lab):
+    cluster, _ = with_tunnel_added_after_setup(lab)
+    monitor = cluster.monitor
     assert "would stop openvpn-server@pg2.service" in monitor.failoverd_output("check")
 
     monitor.failoverd("setup", "--yes", timeout_s=300)
@@ -100,11 +107,8 @@ def test_setup_orders_a_tunnel_that_check_has_named(lab):
 
 
 def test_unknown_tunnel_beside_a_known_one_is_named_until_its_unit_is_ordered(lab):
-    cluster = TunnelCluster.build(lab, kind=TunnelServer)
-    (primary, standby), monitor = cluster.servers, cluster.monitor
-    key = primary.run(["openvpn", "--genkey", "secret"]).stdout
-    connect(primary, standby, 1194, key)
-    connect(standby, primary, 1194, key)
+    cluster, key = with_tunnel_added_after_setup(lab)
+    primary, monitor = cluster.primary, cluster.monitor
     connect(primary, monitor, 1195, key, "own-vpn")
     connect(monitor, primary, 1195, key)
     monitor.failoverd("setup", "--yes", timeout_s=300)

@@ -350,6 +350,16 @@ async def test_node_that_always_archives_keeps_its_wal_in_place_unless_it_is_rew
     assert diverges or (pair.old.data_dir / "pg_wal" / segment).exists()
 
 
+def leave_new_wal_only_in_archive(pair, archive):
+    wal = pair.new.data_dir / "pg_wal"
+    names = ["00000002.history", *(complete_segment(pair.new) for _ in range(2))]
+    for name in names:
+        shutil.copyfile(wal / name, archive / name).chmod(0o644)
+    postgres.sql(pair.new, "alter system set wal_keep_size = 0; select pg_reload_conf();")
+    postgres.sql(pair.new, "checkpoint; checkpoint;")
+    assert not (wal / names[1]).exists()
+
+
 async def test_rejoin_keeps_an_archive_that_it_needs_but_cannot_try(
     installation, work_dir, running, archive
 ):
@@ -359,13 +369,7 @@ async def test_rejoin_keeps_an_archive_that_it_needs_but_cannot_try(
     postgres.stop(pair.old)
     await fence(pair.old)
     pair.promote()
-    wal = pair.new.data_dir / "pg_wal"
-    names = ["00000002.history", *(complete_segment(pair.new) for _ in range(2))]
-    for name in names:
-        shutil.copyfile(wal / name, archive / name).chmod(0o644)
-    postgres.sql(pair.new, "alter system set wal_keep_size = 0; select pg_reload_conf();")
-    postgres.sql(pair.new, "checkpoint; checkpoint;")
-    assert not (wal / names[1]).exists()
+    leave_new_wal_only_in_archive(pair, archive)
     assert (await pair.rejoin()).field("method") == "follow"
 
 
@@ -376,15 +380,9 @@ async def test_rejoin_uses_an_archive_whose_history_file_has_padded_positions(
     postgres.stop(pair.old)
     await fence(pair.old)
     pair.promote()
-    wal = pair.new.data_dir / "pg_wal"
-    history = wal / "00000002.history"
+    history = pair.new.data_dir / "pg_wal/00000002.history"
     history.write_text(re.sub(r"/(\w+)", lambda low: f"/{low[1]:0>8}", history.read_text()))
-    names = [history.name, *(complete_segment(pair.new) for _ in range(2))]
-    for name in names:
-        shutil.copyfile(wal / name, archive / name).chmod(0o644)
-    postgres.sql(pair.new, "alter system set wal_keep_size = 0; select pg_reload_conf();")
-    postgres.sql(pair.new, "checkpoint; checkpoint;")
-    assert not (wal / names[1]).exists()
+    leave_new_wal_only_in_archive(pair, archive)
     assert (await pair.rejoin()).field("method") == "follow"
 
 
