@@ -37,6 +37,13 @@ def commit(clone):
     run("git", *identity, "commit", *options, cwd=clone)
 
 
+def prepare_release(clone):
+    """Commit the changelog's heading. `make qualify` has no results for that new commit."""
+    changelog = clone / "CHANGELOG.md"
+    changelog.write_text(changelog.read_text().replace("## Unreleased", f"## {__version__}"))
+    commit(clone)
+
+
 def refusal(clone):
     result = run("packaging/release", cwd=clone, check=False)
     assert result.returncode == 1
@@ -55,15 +62,17 @@ def test_uncommitted_change_and_version_without_a_changelog_section_are_refused(
 def test_builds_that_differ_are_refused(clone):
     script = '#!/bin/sh\ncd "${0%/*}/.." && mkdir dist && pwd >dist/failoverd.txt\n'
     (clone / "packaging/build").write_text(script)
-    commit(clone)
+    prepare_release(clone)
     assert "two builds of this commit differ" in refusal(clone)
 
 
 @pytest.mark.campaign
 @pytest.mark.timeout(900)
-def test_release_has_four_files_with_their_checksums(clone):
-    commit(clone)  # `make qualify` has no results for a new commit.
-    assert "Nothing was run on commit" in run("packaging/release", cwd=clone).stdout
+def test_release_has_four_packages_their_checksums_and_what_was_tested(clone):
+    prepare_release(clone)
+    run("packaging/release", cwd=clone)
+    tested = (clone / "dist" / __version__ / "TESTED.txt").read_text()
+    assert tested.count("Nothing was run on commit") == 2
     lines = run("sha256sum", "--check", "SHA256SUMS", cwd=clone / "dist" / __version__).stdout
     names = [line.partition(":")[0] for line in lines.splitlines()]
     assert sorted(Path(name).suffix for name in names) == [".deb", ".gz", ".rpm", ".whl"]
