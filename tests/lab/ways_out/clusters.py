@@ -12,6 +12,7 @@ import tempfile
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from tests.lab.harness.clusters.booted import RECOVERY_S
 from tests.lab.harness.clusters.installed import InstalledCluster
@@ -68,11 +69,16 @@ def boot_cluster(lab: Lab, layout: Layout, images: Path) -> InstalledCluster:
     cluster.wait_until_protected()
     # A standby that booted first has only just connected, which the daemon may not have seen yet.
     cluster.wait_until(
-        lambda: all(node["job"] == "ok" for node in cluster.status()["nodes"].values()),
+        lambda: all(map(_is_settled, cluster.status()["nodes"].values())),
         RECOVERY_S,
-        "no node has a job",
+        "the daemon sees every standby stream, and no node has a job",
     )
     return cluster
+
+
+def _is_settled(node: dict[str, Any]) -> bool:
+    is_streaming = node["receiver"] == "streaming" and node["sync_state"] is not None
+    return node["job"] == "ok" and (node["role"] == "primary" or is_streaming)
 
 
 def _create_images(layout: Layout, directory: Path) -> None:
