@@ -88,7 +88,10 @@ def test_server_is_stopped_although_no_program_can_be_loaded(lab, has_session):
                 if "psql" in process.command:
                     os.kill(process.outer_pid, signal.SIGKILL)
         assert seconds_until_standby_writes(cluster, began) <= BACK_WITHIN_S
-        assert not primary.postmaster
+        # A timer that hangs looks like an overloaded host, where the server is suspended first.
+        postmaster = primary.postmaster
+        assert not postmaster or postmaster.state == "T"
+        cluster.wait_until(lambda: not primary.postmaster, 40, "the server is killed")
     time.sleep(3)
     cluster.assert_never_two_primaries()
 
