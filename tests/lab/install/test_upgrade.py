@@ -188,7 +188,8 @@ def begin_long_rejoin(cluster):
     return old
 
 
-def test_keeper_and_rejoin_continue_through_upgrade_and_failovers_work(lab):
+@pytest.mark.parametrize("is_setup_early", [True, False], ids=["early_setup", "old_scripts"])
+def test_keeper_and_rejoin_continue_through_upgrade_and_failovers_work(lab, is_setup_early):
     """The standby is being copied during the upgrade, so every commit then needs the keeper."""
     cluster = installed(lab, debian_package_of(PREVIOUS.commit))
     set_up(cluster, "--keeper")
@@ -199,16 +200,19 @@ def test_keeper_and_rejoin_continue_through_upgrade_and_failovers_work(lab):
 
     with undisturbed(cluster, "the upgrade"):
         upgrade_package(cluster, cluster.monitor)
-        too_early = run_setup(cluster.monitor, check=False)
-    assert too_early.returncode == 1
-    assert f"once {old.name} streams" in too_early.stderr
+        if is_setup_early:
+            early = run_setup(cluster.monitor, check=False)
+            assert early.returncode == 1
+            assert f"{old.name} is skipped" in early.stdout
     assert base_backups(old) == copy != set()
     shell(cluster.primary, f"rm {DATA_DIR}/ballast/*")
     finish_recovery(cluster)
     assert cluster.primary.server_log_text.count("received replication command: BASE_BACKUP") == 1
 
-    survive_power_cut(cluster)
-    update_scripts(cluster, cluster.monitor)
+    if not is_setup_early:
+        survive_power_cut(cluster)
+        update_scripts(cluster, cluster.monitor)
+    assert not has_outdated_scripts(cluster)
     survive_power_cut(cluster)
     downgrade(cluster, restores_journal=False)
     fail_over(cluster, cluster.power_off)
