@@ -1,3 +1,3 @@
 """Automatic failover for PostgreSQL streaming replication, with fencing before promotion."""
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
