@@ -86,8 +86,11 @@ def track_commit_stall(view: PrimaryView) -> CommitStall | None:
         worked_s = max(0.0, worked_s - policy.interval_s)
     has_relapsed = stall.has_relapsed or (stall.works_since is not None and not works)
     steady_s = STEADY_S + (policy.interval_s + policy.timeout_s if has_failed else 0.0)
+    # The next poll may show that a burst of commits has already ended.
+    unconfirmed_s = policy.interval_s if has_failed else max(0.0, now - primary.write.ended_at)
+    confirmed_s = worked_s - min(policy.interval_s, unconfirmed_s)
     if works_since is not None and (
-        now - works_since >= steady_s or 2 * worked_s > now - stall.since
+        now - works_since >= steady_s or 2 * confirmed_s > now - stall.since
     ):
         return None
     stall = CommitStall(stall.since, now, worked_s, works_since, stall.unfit_at, has_relapsed)

@@ -170,7 +170,9 @@ def facts_of_server(world: World, name: NodeName, began: float, probe: ProbeStat
         senders=() if server.recovery else _senders(world, server),
         slots=(*(() if server.recovery else _slots(world, server)), *backup_slots(server)),
         synchronous_standby_names="" if server.sync is None else server.sync.setting,
-        sync_waiters=sum(not one.client.endswith("local") for one in server.waiting),
+        sync_waiters=0
+        if server.sync is None  # These commits wait for the disk.
+        else sum(not one.client.endswith("local") for one in server.waiting),
         primary_slot_name=server.slot,
         markers=server.marker_slots,
         application_sessions=int(server.has_applications),

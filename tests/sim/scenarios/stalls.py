@@ -52,6 +52,10 @@ def stall_scenarios(plan: Callable[..., Plan]) -> Iterator[tuple[str, Plan]]:
         starts = (AT + 0.6 + number * (down_s + up_s) for number in range(8))
         stutter = (replace(hang, at=at, whom=NAMES[0], lasts=down_s) for at in starts)
         yield f"stall: the disk works for {up_s} s in {down_s + up_s} s", replaced(*stutter)
+    for offset_s in (0.1, 0.4, 0.8):  # The polls see each burst in one or two of their intervals.
+        starts = (AT + offset_s + number * 3.9 for number in range(12))
+        stutter = (replace(hang, at=at, whom=NAMES[0], lasts=3.5) for at in starts)
+        yield f"stall: the disk stutters {offset_s} s after a poll", replaced(*stutter)
     yield (
         "stall: shared storage hangs",
         harmless(replace(hang, lasts=40.0), Fault(AT, "disk hangs", "a standby", 39.0)),
