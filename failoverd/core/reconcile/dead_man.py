@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.core.facts.backoff import Backoff
+from failoverd.core.facts.cluster import GateState
 from failoverd.core.facts.dead_man import FIRED, Arming, Phase
 from failoverd.core.facts.values import Epoch, Instant, NodeName, Now, in_seconds
 from failoverd.core.failover.dead_man_fence import is_same_server_run
@@ -224,7 +225,7 @@ def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: 
         is_waiting = arming is not None and (arming.phase is Phase.LOST or arming.failed > 0)
         return disarm_dead_man(machine, too_slow_text(machine)) if is_waiting else machine
     if arming is None:
-        if isinstance(wanted, str) or not machine.can_choose_epoch:
+        if isinstance(wanted, str) or not machine.can_choose_epoch or _has_new_gate(machine):
             return machine
         return _request_arming(machine, wanted, dead_man, policy)
     if arming.phase is Phase.DISARMING:
@@ -280,6 +281,16 @@ def _lags_beyond_limit(machine: Machine, arming: Arming, policy: Policy) -> bool
     servers = (machine.view.report(name).last_server for name in arming.standbys)
     lags = [written - server.received_lsn for server in servers if server and server.received_lsn]
     return min(lags, default=0) > policy.max_data_loss_bytes
+
+
+def _has_new_gate(machine: Machine) -> bool:
+    """Return whether this poll is the first to show the primary's start gate.
+
+    Once that is closed, the switch would be armed again, and could not fence in the meantime.
+    """
+    report, facts = machine.primary_report, machine.primary_report.host.facts
+    is_seen = facts is not None and facts.start_gate in (GateState.OPEN, GateState.CLOSED)
+    return is_seen and report.name not in machine.gates
 
 
 def _is_gated(machine: Machine) -> bool:

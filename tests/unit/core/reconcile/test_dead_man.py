@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import HostReport, Outcome
+from failoverd.core.facts.cluster import GateState, HostReport, Outcome
 from failoverd.core.facts.dead_man import Phase, ServerRun
 from failoverd.core.facts.evidence import Evidence
 from failoverd.core.facts.values import Epoch, Lsn
@@ -16,7 +16,7 @@ from failoverd.core.reconcile.dead_man_lease import arming_to_renew
 from failoverd.core.reconcile.dead_man_status import why_not_armed
 from failoverd.core.reporting.journal_entry import EntryKind
 from failoverd.core.reporting.step_report import report_step
-from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, Freeze
+from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, Freeze, SetGate
 from failoverd.core.state.events import (
     DaemonStops,
     DeadManLost,
@@ -25,7 +25,7 @@ from failoverd.core.state.events import (
     OperatorResume,
     Replied,
 )
-from failoverd.core.state.results import STALE_EPOCH, DeadManDisarmed, EffectFailed
+from failoverd.core.state.results import STALE_EPOCH, DeadManDisarmed, EffectFailed, GateSet
 from failoverd.core.state.states import Paused, Watching
 from failoverd.core.wanted_effects import wanted_effects
 from failoverd.journal.codec import decode, encode
@@ -48,6 +48,7 @@ from tests.support.builders import (
     watching,
 )
 from tests.support.dead_man import BOTH, THREE, armed, armed_by, watched, well
+from tests.support.unattended import on_host
 
 
 def test_not_armed_by_default():
@@ -90,6 +91,15 @@ def test_new_journal_is_not_armed_with_an_epoch_that_the_lost_one_used():
     assert daemon.asked(ArmDeadMan) == []
     daemon.sees(healthy(senders=(sender(PG2),), epoch=1), streaming())
     assert [ask.epoch for ask in daemon.asked(ArmDeadMan)] == [2]
+
+
+def test_switch_is_not_armed_in_the_poll_that_first_shows_the_gate():
+    """It would be armed again behind the closed gate, and could not fence in the meantime."""
+    daemon = started_before_hosts_answer(0)
+    nodes = on_host(healthy(senders=(sender(PG2),)), GateState.OPEN), streaming()
+    assert not daemon.sees(*nodes).asked(ArmDeadMan)
+    daemon.answered(SetGate, GateSet(WORDS))
+    assert daemon.sees(on_host(nodes[0]), streaming()).machine.dead_man.gated
 
 
 def sees_hosts(daemon, owned_on_primary, owned_on_standby, epoch=0):
