@@ -102,7 +102,8 @@ choose_lease_mode() {
 }
 
 arm_lease() {
-	read_watcher
+	# One read can fail, because the watcher overwrites its state in place and logind may remove it.
+	wait_for 200 0.02 watcher_runs || give_up_arming "the dead-man switch is not working: $WHY_NOT"
 	refuse_older_epoch "$WATCHER_EPOCH"
 	read_now
 	# A slow host may need longer than the TTL. Such a request must not replace a lease, because a
@@ -114,8 +115,9 @@ arm_lease() {
 	rm -f "$LEASE/armed.$ARMED_ID"
 	send_event load "$FD_sent"
 	wait_for 300 0.02 watches_in_session || {
+		problem=$WHY_NOT
 		release_lease || :
-		not_done not_armed "the dead-man switch is not working: ${WHY_NOT:-it has no connection to the server}"
+		not_done not_armed "the dead-man switch is not working: $problem"
 	}
 	refuse_if_disarmed_since
 	disarm_older_release
@@ -138,7 +140,17 @@ store_lease() {
 	fi
 }
 
-watches_in_session() { watcher_runs && [ "$WATCHER_ID $WATCHER_PHASE $WATCHER_SESSION" = "$FD_nonce armed yes" ]; }
+# Succeed once the watcher enforces this request's lease. Otherwise set WHY_NOT.
+watches_in_session() {
+	watcher_runs || return 1
+	case "$WATCHER_ID $WATCHER_PHASE $WATCHER_SESSION" in
+	"$FD_nonce armed yes") return 0 ;;
+	"$FD_nonce armed "*) WHY_NOT='it has no connection to the server' ;;
+	"$FD_nonce "*) WHY_NOT="its lease is already $WATCHER_PHASE" ;;
+	*) WHY_NOT='its watcher has not loaded the lease' ;;
+	esac
+	return 1
+}
 
 # Disarm a watcher that an older host program started. Nothing renews it after an upgrade.
 disarm_older_release() {

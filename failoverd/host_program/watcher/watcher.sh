@@ -185,7 +185,12 @@ handle_event() {
 	case $event in
 	tick) TIMER_DUE=0 ;;
 	beat) [ -z "$TICKER" ] || { note_lateness "$BEAT_DUE" && BEAT_DUE=$((NOW + 100)); } ;;
-	load) load "$first" ;;
+	load)
+		# An earlier event may load a new lease before its first renewal. It is not abandoned.
+		known_id=$ID
+		load "$first"
+		[ "$ID" = "$known_id" ] || HELD=$NOW
+		;;
 	renews) RENEWER=${third:-$RENEWER} && renew "$first" "$second" ;;
 	surrenders) surrender "$first" "$second" "$third" ;;
 	retains) retain "$first" "$second" "$third" ;;

@@ -125,6 +125,11 @@ class GatedPrimary:
                 return WatcherState(int(pid), int(beat), phase, int(renewed), int(deadline))
         raise NotYetError("the watcher has written no state")
 
+    def blank_watcher_state(self) -> None:
+        """Make the state unreadable, as a read is that overlaps with the watcher's write."""
+        with (next(_run_directories(self.server)) / "state").open("r+") as state:
+            state.write(" " * 199)
+
     def remove_run_directory(self) -> None:
         """Remove the watcher's files in /dev/shm, as logind does when their owner logs out."""
         shutil.rmtree(next(_run_directories(self.server)), ignore_errors=True)

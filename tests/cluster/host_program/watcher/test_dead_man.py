@@ -1,5 +1,6 @@
 """The primary's lease and its watcher, with real servers (rule 21)."""
 
+import asyncio
 import contextlib
 import fcntl
 import os
@@ -278,6 +279,43 @@ async def test_lease_without_renewals_is_released_after_its_marker_is_dropped(ga
     postgres.stop(standby)
     gated.wait_for_beat(gated.watcher().deadline)
     assert postgres.postmaster_pid(gated.server) == postmaster
+
+
+@pytest.mark.long
+async def test_lease_that_is_loaded_before_its_first_renewal_is_kept(gated, standby):
+    """A concurrent `record` makes the watcher read the lease while `arm` is still syncing it."""
+    first = (await gated.arm(standby, hold="2000")).field("arming")
+    (armed,) = (gated.server.directory / "host-state/lease").rglob("armed")
+    second = armed.with_name("armed.second")
+    second.write_text(armed.read_text().replace(first, "second"))
+    armed.unlink()
+    armed.symlink_to(second.name)
+    gated.send_event("load 0")
+    wait_until(lambda: gated.watcher().renewed == 0, "the watcher has the second lease")
+    gated.wait_for_beat(uptime_cs() + 200)
+    assert gated.watcher().phase == "armed"
+
+
+@pytest.mark.long
+async def test_arming_waits_for_a_watcher_state_that_cannot_be_read_at_once(gated, standby):
+    await gated.start_watcher()
+    watcher, witness = gated.watcher().pid, postgres.postmaster_pid(standby)
+    os.kill(witness, signal.SIGSTOP)
+    arming = asyncio.create_task(gated.request_arming(standby, ttl="1000"))
+    await until(lambda: is_asked(standby), "the request has got past the watcher")
+    os.kill(watcher, signal.SIGSTOP)
+    gated.blank_watcher_state()
+    os.kill(witness, signal.SIGCONT)
+    await until(lambda: markers(standby), "the request has its witness")
+    await asyncio.wait([arming], timeout=0.3)
+    os.kill(watcher, signal.SIGCONT)
+    gated.send_event("tick")
+    assert (await arming).done
+
+
+def is_asked(standby):
+    sockets = Path("/proc/net/tcp").read_text().splitlines()
+    return any(row.split()[2:4] == [f"0100007F:{standby.port:04X}", "01"] for row in sockets)
 
 
 def commit_until_released(gated):
