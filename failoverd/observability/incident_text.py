@@ -198,6 +198,8 @@ def history_row(incident: IncidentSummary) -> tuple[str, ...]:
     ended = _ENDED.get(str(incident["outcome"]), str(incident["outcome"]))
     if incident["outcome"] == "false_alarm" and incident["diagnosis"] == "misconfigured":
         ended = "{old} could not be monitored"  # Its clients may have been refused as well.
+    if incident["outcome"] == "false_alarm" and incident["diagnosis"] == "half_hung":
+        ended = "{old} did not accept new sessions"
     ended = "blocked: {cause}" if incident.get("blocked") else ended
     if incident["outcome"] == "promoted_by_hand" and new == old:
         ended = _restore_text(incident)

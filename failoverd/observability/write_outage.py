@@ -129,7 +129,8 @@ class WriteWatch:
             return WriteOutage(refused_s, _lasting(_DOWN, refused_s), is_overdue, excuse)
         if not is_overdue:
             return None
-        if since is None and _turns_sessions_away(machine):
+        is_half_hung = machine.diagnosis is Diagnosis.HALF_HUNG
+        if since is None and (is_half_hung or _turns_sessions_away(machine)):
             return WriteOutage(unseen_s, _lasting(_TURNED_AWAY, unseen_s), is_overdue, excuse)
         if since is None and (witness := _witness(machine, policy)):
             alive = f"{witness} can still reach {machine.memory.primary}."

@@ -189,6 +189,8 @@ def _objective(fault: Fault, policy: Policy, means: FailoverTiming, backlog: Bac
     steps["confirm"] = min(policy.limits.confirm_s, CONFIRM_S)
     steps["redirect"] = min(policy.limits.redirect_s, means.ways_s)
     breakdown = ", ".join(f"{name} {seconds:.1f}" for name, seconds in steps.items() if seconds)
+    if fault is Fault.HALF_HUNG and _setting_of(fault, policy)[1] is Choice.WAIT:
+        breakdown += "; no failover while the open sessions keep committing"
     return Objective(fault, round(sum(steps.values()), 3), by, breakdown)
 
 

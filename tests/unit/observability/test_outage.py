@@ -59,6 +59,7 @@ from tests.support.builders import (
     dead,
     gone,
     healthy,
+    hung,
     look,
     says,
     sender,
@@ -331,6 +332,16 @@ async def test_full_server_is_not_called_a_false_alarm(first, then, happened, ou
     journal.close()
     assert history_row(row)[1:5] == (happened, "", "", outage)
     assert report.startswith("# Outage s")
+
+
+async def test_hanging_logins_are_not_called_a_false_alarm(tmp_path):
+    cluster = reported(NO_RESTARTS, GateState.NONE)
+    for _ in range(20):
+        cluster.sees(hung(), streaming(age=-0.5))
+    journal = await cluster.sees(healthy(), streaming()).written_to(tmp_path)
+    (row,) = Incidents(journal).listed("main")
+    journal.close()
+    assert history_row(row)[1] == "pg1 did not accept new sessions"
 
 
 def frozen(name, at):

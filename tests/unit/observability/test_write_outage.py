@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.facts.cluster import GateState, Outcome
+from failoverd.core.facts.commits import Activity
 from failoverd.core.facts.values import WallTime
 from failoverd.core.policy import Mode
 from failoverd.core.state import events
@@ -240,6 +241,13 @@ def test_wal_of_old_sessions_is_no_evidence_while_every_new_session_fails():
     assert pages(cluster)
     assert "for new sessions" in cluster.status()["headline"][0]
     assert cluster.status()["nodes"]["pg2"]["upstream_is_up"]
+
+
+def test_primary_whose_logins_hang_is_down_only_for_new_sessions():
+    def replaying(name, at):
+        return streaming(age=-0.5, activity=Activity(at - 1, 30, 0, 8192, None))(name, at)
+
+    assert "for new sessions" in polled(pair(), 17, hung(), replaying).status()["headline"][0]
 
 
 def test_new_primary_that_is_lost_before_its_confirmation_arrives_counts_from_the_test_write():

@@ -92,6 +92,13 @@ def test_fault_set_to_wait_is_uncovered_by_choice(fault, key):
     )
 
 
+@pytest.mark.parametrize("choice", Choice)
+def test_bound_for_hanging_logins_names_its_condition_if_only_a_stall_ends_them(choice):
+    policy = replace(POLICY, on_half_hung=choice, max_commit_stall_s=20)
+    sentence = objective_for(Fault.HALF_HUNG, policy=policy).sentence
+    assert ("while the open sessions keep committing" in sentence) is (choice is Choice.WAIT)
+
+
 def test_agent_that_would_be_skipped_does_not_count():
     refused = replace(LADDER, power_off_refused="it would lose too much")
     assert objective_for(Fault.HOST_LOST, means=refused).worst_s is None
