@@ -51,7 +51,9 @@ def confirm_changes(run: Run, choices: Choices, changes: Changes) -> ConfirmedPl
     return plan
 
 
-def apply_changes(run: Run, choices: Choices, changes: Changes, plan: ConfirmedPlan) -> None:
+def apply_changes(
+    run: Run, choices: Choices, changes: Changes, plan: ConfirmedPlan, *, has_skipped: bool
+) -> None:
     """Make the changes, print what is left to the operator, and wait for the daemon to follow."""
     dialogue, pending, shells = run.dialogue, changes.pending, changes.shells
     before = read_file(run.local, str(run.options.file))
@@ -63,7 +65,8 @@ def apply_changes(run: Run, choices: Choices, changes: Changes, plan: ConfirmedP
         dialogue.say(f"Changed {hosts_of(pending)}.")
         end_login_pause(pending, run.local, choices.cluster)
     elif not changes.by_hand:
-        dialogue.say("Everything is already set up.")
+        subject = "Everything that could be inspected" if has_skipped else "Everything"
+        dialogue.say(f"{subject} is already set up.")
     if changes.by_hand:
         click.echo("\n".join(_to_paste(changes.by_hand, shells)))
     for note in _notes(run.options, choices, changes.by_hand):

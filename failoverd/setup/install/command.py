@@ -71,8 +71,10 @@ def set_up(
     has_added = bool(discovery.newcomers)
     brought_back = bring_nodes_back(run, discovery.stopped_nodes, rejoining)
     if any(brought_back.values()) and discovery.skipped_nodes:
-        # This is still a repair, so the keeper is not offered.
-        run = begin_run(replace(options, keeper=bool(options.keeper)), run.dialogue, daemon)
+        # This is still a repair, so nothing is offered.
+        chosen = replace(options, keeper=bool(options.keeper))
+        chosen = replace(chosen, auto_recovery=bool(options.auto_recovery))
+        run = begin_run(chosen, run.dialogue, daemon)
         discovery, outcome = _set_up_hosts(run, add)
     report_skipped(run, discovery.skipped_nodes)
     if options.to_print:
@@ -159,7 +161,7 @@ def _set_up_servers(run: Run, discovery: Discovery) -> _Outcome:
     choices = make_choices(run, discovery)
     changes = plan_changes(run, choices)
     plan = confirm_changes(run, choices, changes)
-    apply_changes(run, choices, changes, plan)
+    apply_changes(run, choices, changes, plan, has_skipped=bool(discovery.skipped_nodes))
     return _outcome_of(run, discovery, choices, changes)
 
 
