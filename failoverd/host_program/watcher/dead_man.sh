@@ -210,6 +210,7 @@ check_arming() {
 verb_dead_man_disarm() {
 	check_expiry
 	find_watcher
+	await_watcher || not_done not_disarmed "the watcher's state cannot be read"
 	refuse_older_epoch "$WATCHER_EPOCH"
 	[ -z "$RUN" ] || echo "$BOOT_ID $NOW" 2>/dev/null >"$RUN/disarmed" # for a request to arm that is still running
 	disarm_older_release
@@ -221,6 +222,7 @@ verb_dead_man_disarm() {
 verb_dead_man_status() {
 	read_boot
 	find_watcher
+	await_watcher || :
 	lives=yes
 	watcher_runs || lives=no
 	say_lease

@@ -51,6 +51,12 @@ read_watcher_in() {
 		is_number "$WATCHER$WATCHER_BEAT$WATCHER_EPOCH$WATCHER_RENEWED$WATCHER_DEADLINE$WATCHER_KILLED"
 }
 
+# Like read_watcher, but wait for a watcher that holds its lock to write the state, which logind may
+# have removed. Fail only if that watcher may be enforcing a lease unseen.
+await_watcher() {
+	read_watcher || ! read_armed || (flock -n 7) 2>/dev/null 7<"$LEASE" || wait_for 200 0.02 read_watcher
+}
+
 watcher_exists() { read_stat "/proc/$WATCHER" && read_started "$WATCHER" && [ "$STARTED" = "$WATCHER_BEGAN" ]; }
 
 # Succeed if the watcher's process is running. Otherwise set WHY_NOT.
@@ -140,7 +146,8 @@ verb_record() {
 # Release the lease, if it is armed. After a success the watcher stops no server.
 release_lease() {
 	find_lease
-	if read_watcher && watcher_exists && is_armed_phase "$WATCHER_PHASE"; then
+	await_watcher || return 1
+	if is_armed_phase "$WATCHER_PHASE" && watcher_exists; then
 		send_event releases "$WATCHER_EPOCH" "$WATCHER_ID"
 		wait_for 150 0.01 is_released
 	else

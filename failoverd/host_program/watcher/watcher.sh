@@ -148,6 +148,7 @@ resume() {
 	ID=$WATCHER_ID EPOCH=$WATCHER_EPOCH PHASE=$WATCHER_PHASE KILLED=$WATCHER_KILLED RENEWED=0 DEADLINE=0 HANDLED=$NOW VOUCHED=$NOW COVERED=$NOW
 	[ "$PHASE" = none ] || RENEWED=$WATCHER_RENEWED DEADLINE=$WATCHER_DEADLINE SPARED=$WATCHER_SPARED
 	load 0
+	[ -n "$WATCHER" ] || HELD=0 # This lease dates from before the boot.
 	scan
 	inherit_suspension
 	[ -z "$PROCESSES" ] || spare
@@ -171,6 +172,7 @@ load() {
 	if [ "$ARMED_ID" != "$ID" ]; then
 		ID=$ARMED_ID EPOCH=$ARMED_EPOCH PHASE=armed RENEWED=0 DEADLINE=0 LEFTOVER_ON='' ASKED=$NOW VOUCHED=$NOW COVERED=$NOW
 		VERIFIED=$NOW WITHDRAWS=no RETAINED=0
+		HELD=$NOW # Its first renewal may follow in a later event, so it is not abandoned yet.
 		scan
 		[ -z "$PROCESSES" ] || KILLED=0 DEADLINE=$((NOW + WITNESS_GRANT))
 		close_session
@@ -185,12 +187,7 @@ handle_event() {
 	case $event in
 	tick) TIMER_DUE=0 ;;
 	beat) [ -z "$TICKER" ] || { note_lateness "$BEAT_DUE" && BEAT_DUE=$((NOW + 100)); } ;;
-	load)
-		# An earlier event may load a new lease before its first renewal. It is not abandoned.
-		known_id=$ID
-		load "$first"
-		[ "$ID" = "$known_id" ] || HELD=$NOW
-		;;
+	load) load "$first" ;;
 	renews) RENEWER=${third:-$RENEWER} && renew "$first" "$second" ;;
 	surrenders) surrender "$first" "$second" "$third" ;;
 	retains) retain "$first" "$second" "$third" ;;

@@ -282,18 +282,21 @@ async def test_lease_without_renewals_is_released_after_its_marker_is_dropped(ga
 
 
 @pytest.mark.long
-async def test_lease_that_is_loaded_before_its_first_renewal_is_kept(gated, standby):
-    """A concurrent `record` makes the watcher read the lease while `arm` is still syncing it."""
+@pytest.mark.parametrize("by", ["event", "successor"])
+async def test_lease_that_is_loaded_before_its_first_renewal_is_kept(gated, standby, by):
+    """A concurrent `record`, or a new watcher, reads the lease while `arm` is still syncing it."""
     first = (await gated.arm(standby, hold="2000")).field("arming")
     (armed,) = (gated.server.directory / "host-state/lease").rglob("armed")
     second = armed.with_name("armed.second")
     second.write_text(armed.read_text().replace(first, "second"))
     armed.unlink()
     armed.symlink_to(second.name)
-    gated.send_event("load 0")
-    wait_until(lambda: gated.watcher().renewed == 0, "the watcher has the second lease")
-    gated.wait_for_beat(uptime_cs() + 200)
-    assert gated.watcher().phase == "armed"
+    if by == "event":
+        gated.send_event("load 0")
+    with gated.watcher_as_unit() if by == "successor" else contextlib.nullcontext():
+        wait_until(lambda: gated.watcher().renewed == 0, "the watcher has the second lease")
+        gated.wait_for_beat(uptime_cs() + 200)
+        assert gated.watcher().phase == "armed"
 
 
 @pytest.mark.long
@@ -424,6 +427,21 @@ async def test_watcher_recreates_its_removed_state_and_can_still_be_disarmed(gat
     gated.wait_for_phase("armed")
     assert (await gated.host.act("dead_man_disarm")).done
     assert (gated.watcher().pid, gated.watcher().phase) == (pid, "released")
+
+
+@pytest.mark.long
+async def test_switch_is_not_called_disarmed_while_its_state_is_missing(gated, standby):
+    await gated.arm(standby, ttl="3000")
+    pid = gated.watcher().pid
+    os.kill(pid, signal.SIGSTOP)
+    gated.remove_run_directory()
+    assert (await gated.host.act("dead_man_disarm")).field("verdict") == "not_disarmed"
+
+    disarming = asyncio.create_task(gated.host.act("dead_man_disarm"))
+    await asyncio.wait([disarming], timeout=0.5)
+    os.kill(pid, signal.SIGCONT)
+    assert (await disarming).done
+    assert gated.watcher().phase == "released"
 
 
 @pytest.mark.long
