@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.diagnosis.memory import CommitStall, Memory
 from failoverd.core.facts.cluster import ClusterView
 from failoverd.core.facts.reserved_names import FROZEN_SLOT
 from failoverd.core.facts.values import Epoch, Instant, Now
@@ -154,6 +154,7 @@ def test_earlier_follower_reads_the_state_of_an_overloaded_primary(tmp_path):
     """Otherwise it could not take over, if leadership moved during a rolling upgrade."""
     machine = overloaded().machine
     assert machine.memory.doubt.is_writing
+    machine = replace(machine, memory=replace(machine.memory, commit_stall=CommitStall(1.0, 2.0)))
     result = subprocess.run(
         [sys.executable, "-c", READ_MACHINE], input=dumps(shared_part(machine)), cwd=tmp_path,
         env={"PYTHONPATH": str(package_before(BEFORE_BUDGET))}, capture_output=True, text=True,

@@ -97,7 +97,7 @@ def shared_part(machine: Machine) -> Machine:
     """
     doubt = machine.memory.doubt
     doubt = doubt and replace(doubt, wal_written=None, is_writing=False)
-    memory = replace(machine.memory, outage=None, doubt=doubt)
+    memory = replace(machine.memory, outage=None, commit_stall=None, doubt=doubt)
     return replace(machine, view=ClusterView({}), memory=memory)
 
 
