@@ -56,6 +56,9 @@ def stall_scenarios(plan: Callable[..., Plan]) -> Iterator[tuple[str, Plan]]:
         starts = (AT + offset_s + number * 3.9 for number in range(12))
         stutter = (replace(hang, at=at, whom=NAMES[0], lasts=3.5) for at in starts)
         yield f"stall: the disk stutters {offset_s} s after a poll", replaced(*stutter)
+        starts = (AT + offset_s + number * 2.6 for number in range(18))
+        pauses = (replace(hang, at=at, whom=NAMES[0], lasts=2.0) for at in starts)
+        yield f"stall: the disk pauses briefly {offset_s} s after a poll", harmless(*pauses)
     yield (
         "stall: shared storage hangs",
         harmless(replace(hang, lasts=40.0), Fault(AT, "disk hangs", "a standby", 39.0)),
