@@ -106,6 +106,10 @@ def update_scripts(cluster, monitor):
     assert not has_outdated_scripts(cluster)
 
 
+NEW_KEY = "max_commit_stall"
+"""The key that `setup` writes and the previous release does not know."""
+
+
 def downgrade(cluster, *, restores_journal):
     monitor = cluster.monitor
     journal = block("upgrade.md", "journal-before-", JOURNAL_TEST).splitlines()
@@ -114,6 +118,7 @@ def downgrade(cluster, *, restores_journal):
         monitor.systemctl("stop", "failoverd")
         for server in cluster.servers:
             server.run(["sh", "-ec", block("manual-setup.md", "--release", GATE_TEST)])
+        monitor.run(["sed", "-i", f"/{NEW_KEY}/d", "/etc/failoverd/config.yaml"])
         type_commands(monitor, "\n".join(journal if restores_journal else journal[:-1]))
         type_commands(monitor, block("upgrade.md", "--allow-downgrades", __file__))
         wait_for_version(cluster, monitor, PREVIOUS.version)
