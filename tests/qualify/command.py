@@ -55,8 +55,10 @@ def qualify(suite: Suite, options: argparse.Namespace) -> int:
         print(f"Nothing was run on commit {tree.commit[:8]}, according to {record.directory}.")
         return 0
     units = [u for u in suite.list_units() if any(word in u.name for word in options.only)]
-    selected = schedule.select(units, options.select, record, suite.citing_pages)
     revision = Revision(tree.commit)
+    selected = schedule.select(units, options.select, record, revision, suite.citing_pages)
+    if options.select is Selection.FAILED and record.is_empty():
+        raise QualifyError(f"{record.directory} has no results. Is QUALIFY_DIRECTORY set?")
     if units and not selected and options.select is Selection.FAILED:
         print(summary(units, record, revision), "No unit has an open failure.", sep="\n")
         return 0
@@ -81,7 +83,10 @@ def qualify(suite: Suite, options: argparse.Namespace) -> int:
         print("These results do not cover the uncommitted changes in the tree.")
         return 1
     standing = counts(record.standing(unit, revision) for unit in units)
-    return int(standing[Outcome.PASSED] < len(units))
+    is_open = options.select is Selection.FAILED and any(
+        record.open_failure(unit, revision) for unit in units
+    )
+    return int(is_open or standing[Outcome.PASSED] < len(units))
 
 
 def main(suite: Suite, arguments: Sequence[str]) -> int:

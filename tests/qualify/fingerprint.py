@@ -11,9 +11,12 @@ from tests.qualify.units import Unit
 
 NOT_SHIPPED = frozenset({
     "tests", "bench", "docs", "README.md", "CHANGELOG.md", "SECURITY.md", "Makefile", ".ci",
-    ".gitignore", ".git-blame-ignore-revs",
+    ".git-blame-ignore-revs",
 })  # fmt: skip
-"""The top-level names that cannot change what the product does. Any other counts as shipped."""
+"""The top-level names that cannot change what the product does. Any other counts as shipped.
+
+That includes .gitignore, because the wheel leaves out what it names.
+"""
 
 
 class Revision:

@@ -9,16 +9,19 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from tests.qualify.fingerprint import Revision
 from tests.qualify.record import Outcome, Result
 from tests.qualify.schedule import Batch
+from tests.qualify.units import Unit
 
 SUPERVISOR = Path(__file__).with_name("supervisor.py")
 SCRATCH = "{scratch}"
 """Stands for an empty directory in a campaign's command. It is kept unless the campaign passes."""
+SLACK_S = 600.0
+"""How much longer than twice its usual duration a campaign may take before it counts as hung."""
 SKIPPED = re.compile(r"^skipped: (.*)", re.MULTILINE)
 RETRIED = re.compile(r"^ *once more, since (.*)", re.MULTILINE)
 """These two match what a campaign prints if it omits or repeats a part of its work."""
@@ -75,6 +78,16 @@ class Process:
         if self.job.success_pattern is None:
             return list(self._test_results(status))
         return [] if status is None else [self._campaign_result(status, self.job.success_pattern)]
+
+    def failure_if_hung(self, expected_s: Callable[[Unit], float]) -> Result | None:
+        """Return a failure if a campaign has long been overdue. Tests have their own timeouts.
+
+        Without a result, it would start first in every run, and could keep all others out.
+        """
+        took_s = time.monotonic() - self._began
+        if self.job.success_pattern is None or took_s < 2 * expected_s(self._units[""]) + SLACK_S:
+            return None
+        return self._result("", Outcome.FAILED, took_s, "it was still running when the time was up")
 
     def _test_results(self, status: int | None) -> Iterator[Result]:
         lines = self._outcomes.read_text().split("\n")[:-1] if self._outcomes.exists() else []

@@ -94,6 +94,15 @@ class Record:
         results = self.equivalent(unit, revision.commit, revision.fingerprint(unit))
         return results[-1] if results else None
 
+    def open_failure(self, unit: Unit, revision: Revision) -> Result | None:
+        """Return the failure that the unit last had, on this revision or on any, ignoring skips."""
+        standing = self.equivalent(unit, revision.commit, revision.fingerprint(unit))
+        for results in (standing, self.results(unit)):
+            verdicts = [result for result in results if result.outcome is not Outcome.SKIPPED]
+            if verdicts and verdicts[-1].outcome is Outcome.FAILED:
+                return verdicts[-1]
+        return None
+
     def equivalent(self, unit: Unit, commit: str, fingerprint: str) -> list[Result]:
         """Return the unit's results that have either that commit or that fingerprint."""
         return [

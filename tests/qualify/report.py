@@ -58,7 +58,7 @@ def report(units: Sequence[Unit], record: Record, revision: Revision, labs: int)
             if (first := _failed_attempt(unit, record.latest(unit), record))
         ],
         "Skipped": [_describe(r, record) for r in latest if r.outcome is Outcome.SKIPPED],
-        "Failed": [_describe(r, record) for r in latest if r.outcome is Outcome.FAILED],
+        "Failed": [_describe(r, record) for u in units if (r := record.open_failure(u, revision))],
     }
     if len(not_run) > LISTED_AT_MOST:
         sections["Without a standing result"].append(f"and {len(not_run) - LISTED_AT_MOST} more")

@@ -53,6 +53,9 @@ def run(
             for process in [process for process in running if process.has_ended]:
                 process.interrupt()
                 running.remove(process)
+        for process in running if Tree.read() == tree else ():
+            if failure := process.failure_if_hung(record.expected_s):
+                record.append(failure)
         return "Stopped, because the time is up."
     finally:
         for process in running:

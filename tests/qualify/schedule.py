@@ -26,16 +26,22 @@ class Selection(StrEnum):
 
 
 def select(
-    units: Iterable[Unit], selection: Selection, record: Record, citing_pages: Sequence[str]
+    units: Iterable[Unit],
+    selection: Selection,
+    record: Record,
+    revision: Revision,
+    citing_pages: Sequence[str],
 ) -> list[Unit]:
     match selection:
         case Selection.ALL:
             return list(units)
         case Selection.NEW:
             return [unit for unit in units if not record.latest(unit)]
-        case Selection.FAILED | Selection.SKIPPED:
-            outcome = Outcome(selection)
-            return [u for u in units if (last := record.latest(u)) and last.outcome is outcome]
+        case Selection.FAILED:
+            return [unit for unit in units if record.open_failure(unit, revision)]
+        case Selection.SKIPPED:
+            skipped = Outcome.SKIPPED
+            return [u for u in units if (last := record.latest(u)) and last.outcome is skipped]
         case Selection.CITED:
             text = "".join(Path(page).read_text() for page in citing_pages)
             cited = {f"{file}::{function}" for file, function in CITATION.findall(text)}

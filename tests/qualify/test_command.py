@@ -16,6 +16,7 @@ import pytest
 from tests.qualify import catalog
 from tests.qualify.collection import files_collected_only_by_name
 from tests.qualify.command import main
+from tests.qualify.fingerprint import Revision
 from tests.qualify.record import Outcome, Record, Result, Tree
 from tests.qualify.schedule import Selection, batches, select, take_next
 from tests.qualify.units import Job, Suite, Unit
@@ -285,6 +286,43 @@ def test_failure_stays_open_until_the_unit_passes(checkout, capsys):
     assert qualify(units, "--report", "--select=failed", "--only=misspelled") == 2
 
 
+def behaving(text):
+    """Return a unit whose script can change without a change of its fingerprint."""
+    Path("../behavior").write_text(text)
+    return [script("storm", ". ../behavior")]
+
+
+def test_skip_does_not_close_a_failure(checkout):
+    assert qualify(behaving("exit 1")) == 1
+    units = behaving("echo 'skipped: no loop devices'")
+    assert qualify(units, "--select=failed") == 1
+    assert qualify(units, "--report", "--select=failed") == 1
+
+
+@pytest.mark.parametrize(("here", "elsewhere"), [("echo done", "exit 1"), ("exit 1", "echo done")])
+def test_failure_is_open_whatever_another_commit_gives(checkout, here, elsewhere):
+    commit_change("failoverd/a.py")
+    qualify(behaving(here))
+    commit_change("failoverd/a.py")
+    qualify(units := behaving(elsewhere))
+    subprocess.run(["git", "checkout", "-q", "HEAD~1"], check=True)
+    assert qualify(units, "--report", "--select=failed") == 1
+    assert qualify(behaving("echo done"), "--select=failed") == 0
+
+
+def test_empty_record_is_not_taken_for_one_without_failures(checkout):
+    assert qualify([script("storm")], "--report", "--select=failed") == 2
+
+
+def test_campaign_that_hangs_fails_and_lets_the_next_run_reach_the_others(checkout, monkeypatch):
+    monkeypatch.setattr("tests.qualify.process.SLACK_S", 0.0)
+    units = [script("hangs", "sleep 60", estimate_s=0.1, needs_idle_machine=True), script("other")]
+    qualify(units, "--minutes=0.03")
+    assert recorded("outcome") == [("hangs", "failed")]
+    qualify(units)
+    assert qualify(units, "--report", "--only=other") == 0
+
+
 def test_result_without_a_fingerprint_counts_only_on_its_commit_and_has_an_age(checkout, capsys):
     Path("../record").mkdir()
     with Path("../record/results.jsonl").open("w") as file:
@@ -367,4 +405,13 @@ def test_selections_take_new_skipped_and_cited_units(tmp_path):
         Selection.SKIPPED: [cited],
         Selection.CITED: [cited, variant],
     }.items():
-        assert select([cited, other, variant], selection, record, [str(page)]) == expected
+        assert (
+            select(
+                [cited, other, variant],
+                selection,
+                record,
+                Revision(Tree.read().commit),
+                [str(page)],
+            )
+            == expected
+        )
