@@ -9,6 +9,10 @@ from typing import Any
 from failoverd.core.facts.cluster import ServerFacts
 from failoverd.core.facts.commits import Activity
 from failoverd.core.facts.values import Instant, Lsn
+from failoverd.transport.pace import Pace
+
+EXTRA_TEST_EVERY_S = 5.0
+"""How often a login and a write may be tested early, because commits seem to have stopped."""
 
 STEADY_POLLS = 3
 """After this many polls in a row with commits, one without any is suspicious."""
@@ -23,7 +27,7 @@ class ActivityProbe:
         self._previous: tuple[Instant, int, Lsn] | None = None
         self._committed_at: Instant | None = None
         self._busy_polls = 0
-        self._had_unflushed_wal = False
+        self._had_unflushed_wal = self._is_flush_stuck = False
         self._tested_at = -math.inf
         self._is_suspicious = False
         self.do_writes_abort = False
@@ -41,8 +45,8 @@ class ActivityProbe:
         wal_bytes = max(0, position - previous[2])
         inserted = Lsn.parse(row["inserted_lsn"]) if row["inserted_lsn"] else position
         has_unflushed_wal = inserted - position > PAGE_HEADER_BYTES
-        is_flush_stuck = has_unflushed_wal and self._had_unflushed_wal and not wal_bytes
-        has_stopped = self._busy_polls >= STEADY_POLLS or aborts > 0 or is_flush_stuck
+        self._is_flush_stuck = has_unflushed_wal and self._had_unflushed_wal and not wal_bytes
+        has_stopped = self._busy_polls >= STEADY_POLLS or aborts > 0 or self._is_flush_stuck
         self._is_suspicious = not commits and (self._is_suspicious or has_stopped)
         self._had_unflushed_wal = has_unflushed_wal
         if commits or aborts:
@@ -51,8 +55,15 @@ class ActivityProbe:
         self._committed_at = server.seen_at if commits else self._committed_at
         return Activity(previous[0], commits, aborts, wal_bytes, self._committed_at)
 
-    def calls_for_test(self, now: Instant, rest_s: float) -> bool:
-        """Return whether commits have stopped, abort or hang, at most once every `rest_s`."""
+    def calls_for_test(self, now: Instant, pace: Pace) -> bool:
+        """Return whether commits have stopped, abort or hang, and the last test is not recent.
+
+        A slow server is tested less often, unless its WAL is stuck, because a sick disk makes it
+        look slow too.
+        """
+        rest_s = EXTRA_TEST_EVERY_S
+        if not self._is_flush_stuck:
+            rest_s = pace.interval_s(rest_s, now)
         if not self._is_suspicious or now - self._tested_at < rest_s:
             return False
         self._is_suspicious, self._tested_at = False, now

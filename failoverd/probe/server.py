@@ -237,9 +237,6 @@ QUICK_TRIALS = 5
 SLOW_LOGIN_S = 30.0
 """How long the test of a new connection may take on a slow server."""
 
-EXTRA_TEST_EVERY_S = 5.0
-"""How often a login and a write may be tested early, because commits seem to have stopped."""
-
 LATE_ROUNDS = 3
 """For how many rounds a slow server's session is awaited before a new one replaces it."""
 
@@ -462,9 +459,7 @@ class SqlProbe:
         return self._activity.do_writes_abort
 
     def _have_commits_stopped(self) -> bool:
-        now = self._monotonic()
-        rest_s = self._address.budget.pace.interval_s(EXTRA_TEST_EVERY_S, now)
-        return self._activity.calls_for_test(now, rest_s)
+        return self._activity.calls_for_test(self._monotonic(), self._address.budget.pace)
 
     async def _write(self, timeout_s: float, *, is_routine: bool) -> Look:
         """Run the write check in a new session if possible, so that the status stays readable."""

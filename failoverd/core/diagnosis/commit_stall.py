@@ -31,7 +31,7 @@ from failoverd.core.facts.cluster import (
     NodeReport,
     Outcome,
 )
-from failoverd.core.facts.commits import OUT_OF_TRANSACTION_IDS
+from failoverd.core.facts.commits import OUT_OF_TRANSACTION_IDS, SLOW_COMMIT_S
 from failoverd.core.facts.values import Instant, NodeName
 from failoverd.core.policy import Policy
 from failoverd.fast_replace import replace
@@ -76,11 +76,14 @@ def track_commit_stall(view: PrimaryView) -> CommitStall | None:
     elif now - stall.seen_at > max(LONGEST_GAP_S, 3 * (policy.interval_s + policy.timeout_s)):
         return None if works else CommitStall(now, now)
     now = max(now, stall.seen_at)
-    # While the next test hangs, the last success says nothing about the present.
-    is_overdue = now - primary.began_at > policy.interval_s + policy.timeout_s / 2
-    is_credited = works and (has_failed or primary.is_slow or not is_overdue)
+    # While the next test hangs, the last success says nothing about the present. A standby does.
+    late_s = now - primary.began_at - policy.interval_s
+    is_vouched_for = is_excused or any(_shows_commits(r, view, now) for r in view.standbys)
+    is_credited = works and (has_failed or is_vouched_for or late_s <= policy.timeout_s / 2)
     worked_s = stall.worked_s + (now - stall.seen_at if is_credited else 0.0)
-    works_since = (stall.works_since or stall.seen_at) if works else None
+    has_paused = primary.held.ok and (late_s > SLOW_COMMIT_S or has_write_failed(primary, policy))
+    is_unbroken = works and (is_vouched_for or not has_paused)
+    works_since = (stall.works_since or stall.seen_at) if is_unbroken else None
     if stall.works_for_others and not works and not primary.is_slow:
         # The last commits of a burst have shown in the polls for a while after its end.
         worked_s = max(0.0, worked_s - policy.interval_s)

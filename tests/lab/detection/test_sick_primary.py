@@ -140,7 +140,8 @@ def test_primary_whose_tablespace_takes_no_writes_is_replaced(lab, way):
 
 
 @pytest.mark.parametrize(
-    ("kind", "name", "down_s", "up_s"), [("disk", "data", 3.5, 0.4), ("link", "all+both", 2.5, 0.7)]
+    ("kind", "name", "down_s", "up_s"),
+    [("disk", "data", 5.0, 0.4), ("disk", "data", 6.3, 0.3), ("link", "all+both", 7.0, 1.0)],
 )
 def test_stray_successes_do_not_keep_a_primary(lab, kind, name, down_s, up_s):
     cluster = InstalledCluster.build(lab)

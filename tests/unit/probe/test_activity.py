@@ -8,19 +8,20 @@ import pytest
 
 from failoverd.core.facts.values import Lsn
 from failoverd.probe.activity import ActivityProbe
+from failoverd.transport.pace import Pace
 from tests.support.builders import HERE, server
+
+
+def poll(probe, at, next_xid, outcomes, unflushed):
+    row = {"next_xid": next_xid, "outcomes": outcomes, "inserted_lsn": str(Lsn(HERE + unflushed))}
+    return probe.update(row, replace(server(at, in_recovery=False), flushed_lsn=Lsn(HERE)))
 
 
 def polled(*polls):
     """Poll once a second. Each has the next ID, the latest outcomes and the unflushed bytes."""
     probe, activity = ActivityProbe(), None
-    for at, (next_xid, outcomes, unflushed) in enumerate(polls):
-        row = {
-            "next_xid": next_xid,
-            "outcomes": outcomes,
-            "inserted_lsn": str(Lsn(HERE + unflushed)),
-        }
-        activity = probe.update(row, replace(server(at, in_recovery=False), flushed_lsn=Lsn(HERE)))
+    for at, status in enumerate(polls):
+        activity = poll(probe, at, *status)
     return probe, activity
 
 
@@ -46,5 +47,17 @@ def test_only_new_transactions_are_counted(next_xid, outcomes, counts):
 )
 def test_early_test_needs_a_reason_and_is_not_repeated(polls, is_due):
     probe, _ = polled(*polls)
-    assert probe.calls_for_test(10.0, 5.0) is is_due
-    assert not probe.calls_for_test(20.0, 5.0)
+    assert probe.calls_for_test(10.0, Pace()) is is_due
+    assert not probe.calls_for_test(20.0, Pace())
+
+
+@pytest.mark.parametrize(("outcomes", "unflushed", "is_due"), [("a", 0, False), ("c", 500, True)])
+def test_slow_server_is_spared_a_second_test_unless_its_wal_is_stuck(outcomes, unflushed, is_due):
+    pace, probe = Pace(), ActivityProbe()
+    pace.note_answer(3.0, 0.0)
+    calls = []
+    for at in range(9):
+        next_xid = at if outcomes == "a" else 0
+        poll(probe, at, next_xid, outcomes, unflushed)
+        calls.append(probe.calls_for_test(at, pace))
+    assert calls.count(True) == (2 if is_due else 1)

@@ -178,6 +178,20 @@ def test_primary_that_works_most_of_the_time_is_not_replaced():
     assert daemon.machine.epoch == 0
 
 
+def as_of(began_at, node):
+    """Describe a slow primary whose poll after `began_at` has not returned yet."""
+    return lambda name, _: replace(node(name, began_at), is_slow=True)
+
+
+@pytest.mark.parametrize(("standby", "is_replaced"), [(streaming(), True), (replaying(30), False)])
+def test_slow_primary_works_between_its_polls_only_if_it_commits(standby, is_replaced):
+    daemon = after(4, failing())
+    for _ in range(6):
+        after(6, as_of(daemon.at + 1, healthy()), standby, daemon=daemon)
+        after(2, failing(), daemon=daemon)
+    assert daemon.machine.in_procedure is is_replaced
+
+
 def test_primary_that_returns_from_a_long_partition_starts_with_a_new_clock():
     daemon = watching(replace(RULE, cooldown_s=1e6))
     daemon.machine = replace(daemon.machine, last_confirmed=daemon.now.wall)
