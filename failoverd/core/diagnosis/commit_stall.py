@@ -72,7 +72,7 @@ def track_commit_stall(view: PrimaryView) -> CommitStall | None:
     if stall is None:
         if works:
             return None
-        stall = CommitStall(_start(primary, policy), now)
+        stall = CommitStall(min(_start(view), now), now)
     elif now - stall.seen_at > max(LONGEST_GAP_S, 3 * (policy.interval_s + policy.timeout_s)):
         return None if works else CommitStall(now, now)
     now = max(now, stall.seen_at)
@@ -224,9 +224,17 @@ def _shows_commits(report: NodeReport, view: PrimaryView, now: Instant) -> bool:
     return (commits > 0 and age_s < recent_s) or (is_busy and age_s < period_s + recent_s)
 
 
-def _start(primary: NodeReport, policy: Policy) -> Instant:
-    """Return the time of the last commit if that is recent, or else of the probe that failed."""
+def _start(view: PrimaryView) -> Instant:
+    """Return the time of the last commit if that is recent, or else of the probe that failed.
+
+    A slow primary's probe may be many seconds old, while the standbys have seen later commits.
+    """
+    primary, policy = view.primary, view.policy
     server = primary.server or primary.last_server
     committed_at = server.activity.committed_at if server and server.activity else None
     is_recent = committed_at is not None and primary.began_at - committed_at <= policy.threshold_s
-    return min(committed_at, primary.began_at) if committed_at and is_recent else primary.began_at
+    start = min(committed_at, primary.began_at) if committed_at and is_recent else primary.began_at
+    for standby in (report.server for report in view.standbys):
+        if standby and standby.activity and standby.activity.committed_at:
+            start = max(start, Instant(standby.activity.committed_at - policy.interval_s))
+    return start

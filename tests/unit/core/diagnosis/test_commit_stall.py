@@ -192,6 +192,16 @@ def test_slow_primary_works_between_its_polls_only_if_it_commits(standby, is_rep
     assert daemon.machine.in_procedure is is_replaced
 
 
+def test_stall_does_not_begin_before_the_last_commits_that_a_standby_saw():
+    daemon = watching(RULE)
+    late_poll = as_of(daemon.at + 1, failing())
+    after(LIMIT_S, late_poll, replaying(30), daemon=daemon)
+    activity = Activity(daemon.at, 0, 0, 0, committed_at=daemon.at)
+    after(3, late_poll, streaming(activity=activity), daemon=daemon)
+    assert daemon.machine.epoch == 0
+    assert daemon.machine.memory.commit_stall.lasted_s <= 4
+
+
 def test_primary_that_returns_from_a_long_partition_starts_with_a_new_clock():
     daemon = watching(replace(RULE, cooldown_s=1e6))
     daemon.machine = replace(daemon.machine, last_confirmed=daemon.now.wall)
