@@ -113,7 +113,10 @@ class Link:
 
     def start_copy(self, node: str, source: str | None = None) -> None:
         not_loaded = "the daemon has not loaded the new configuration yet"
-        self.wait(lambda now: _why_starting(now) if node in now["nodes"] else not_loaded)
+        status = self.wait(lambda now: _why_starting(now) if node in now["nodes"] else not_loaded)
+        if status["nodes"][node]["host"] == Outcome.MISCONFIGURED:
+            self.check()  # The daemon may not have tried the host since it was given the keys.
+            self.await_hosts([node])
         start_rebuild(self.obj, node, source or self.source, max_rate_bytes=self.max_rate_bytes)
 
     def follow_copy(self, node: str) -> None:

@@ -146,6 +146,9 @@ WAITS = (
          part=lambda obj: Link(obj).require("it starts the keeper")),
     Wait("add --verbose  # for the daemon", SURVIVES_RESTART, STARTING, before=None,
          part=lambda obj: Link(obj, verbose=True).start_copy("pg2")),
+    Wait("add  # for a login with the new host key", (0, 1, 3, 3),
+         node("pg2", host="misconfigured"), before=None, is_refused_meanwhile=True,
+         part=lambda obj: Link(obj).start_copy("pg2")),
     Wait("remove  # for the dead-man switch", ALWAYS_SUCCEEDS, ARMING, before=None,
          part=lambda obj: Link(obj).settle()),
 )  # fmt: skip
