@@ -105,9 +105,12 @@ def _prepare_trust(obj: Context, node: str, target: str) -> tuple[str, Callable[
     That includes the operator's own SSH to `target`, without which `setup` could not log in.
     """
     from failoverd.setup.hosts.shell import known_hosts_entry
+    from failoverd.transport.host_keys import is_known_host_key
 
     settings, key = _present_host_key(obj, node)
     own = known_hosts_entry(target or settings.host)
+    if own is not None and is_known_host_key(own.file, own.host, own.port, key):
+        own = None  # Configuration management may own that entry, and would write it again.
 
     def trust() -> None:
         _trust(settings.ssh.host_keys, settings.host, settings.ssh.port, key)

@@ -59,6 +59,20 @@ async def read_host_key(host: str, port: int) -> HostKey:
     return key
 
 
+def is_known_host_key(file: Path, host: str, port: int, key: HostKey) -> bool:
+    """Return whether the file trusts this key for the host. An unreadable file trusts none."""
+    try:
+        known_hosts = load_known_hosts(file)
+    except OSError:
+        return False
+    # With a port, asyncssh would fall back to the entries for port 22.
+    return key in known_hosts.match(_entry_name(host, port), "", None)[0]
+
+
+def _entry_name(host: str, port: int) -> str:
+    return host if port == 22 else f"[{host}]:{port}"
+
+
 def replace_host_key(file: Path, host: str, port: int, key: HostKey) -> None:
     """Make `key` the only known key of the host. Raises OSError.
 
@@ -66,7 +80,7 @@ def replace_host_key(file: Path, host: str, port: int, key: HostKey) -> None:
     atomically and keeps its owner and mode.
     """
     file.touch()
-    named = host if port == 22 else f"[{host}]:{port}"
+    named = _entry_name(host, port)
     lines = file.read_text(errors="surrogateescape").splitlines()
     kept = [rest for line in lines if (rest := _remove_host_from_line(line, named)) is not None]
     kept.append(f"{named} {key.export_public_key().decode().strip()}")

@@ -12,7 +12,7 @@ from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.diagnosis.node_identity import changed_identity
 from failoverd.core.facts.cluster import Installation
 from failoverd.core.state.events import OperatorAccepts
-from failoverd.transport.host_keys import read_host_key, replace_host_key
+from failoverd.transport.host_keys import is_known_host_key, read_host_key, replace_host_key
 from tests.support.builders import PG1, PG2, healthy, streaming, watching
 from tests.support.foreign_nodes import of_another_cluster
 from tests.support.unblocking import Cluster
@@ -51,6 +51,16 @@ def test_upgraded_cluster_is_accepted_only_through_its_primary():
 
 KEYS = [asyncssh.generate_private_key("ssh-ed25519") for _ in range(3)]
 PUBLIC = [key.export_public_key().decode().strip() for key in KEYS]
+
+
+def test_key_is_known_only_for_its_own_host_and_port(tmp_path):
+    file, (first, second, other) = tmp_path / "known_hosts", PUBLIC
+    keys = [asyncssh.import_public_key(key) for key in PUBLIC]
+    assert not is_known_host_key(file, "pg1", 22, keys[0])
+    file.write_text(f"pg1 {first}\nno key\npg1 {second}\n[pg1]:2222 {other}\npg2 {other}\n")
+    for port, expected in ((22, [True, True, False]), (2222, [False, False, True])):
+        assert [is_known_host_key(file, "pg1", port, key) for key in keys] == expected
+    assert not is_known_host_key(file, "pg2", 2222, keys[2])
 
 
 def test_replacing_host_key_keeps_other_entries_and_permissions(tmp_path):
