@@ -18,6 +18,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--qualify-tests", type=Path, help="a JSON list of the tests to run")
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """Tear down an interrupted test while pytest still holds the lock on its temporary directory.
+
+    Otherwise another pytest could remove that directory, and the lab's disks would stay mounted.
+    """
+    session._setupstate.teardown_exact(None)  # pytest has no public way.
+
+
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(Reporter(config))
 
