@@ -16,7 +16,8 @@ AT_ONCE_IN_LAB ?= --numprocesses 3 --dist loadfile
 # The long tests, which only CI adds, mostly wait for leases to expire.
 AT_ONCE_IN_CI ?= --numprocesses 4 --dist loadfile
 
-# The tests that need no root. `make test` omits the long ones, and `make ci` includes them.
+# The tests that need no root. `make ci` runs them all. `make test` omits the long ones, and those
+# of the lab's harness, because collecting that folder alone takes seconds.
 WITHOUT_ROOT := not lab and not systemd and not campaign
 
 .DEFAULT_GOAL := help
@@ -48,14 +49,14 @@ LIST_TARGETS = awk -F ':.*\#\# ' -v groups=$(1) '/^\#\#@/ { if (groups-- == 0) e
 .PHONY: test ci qualify
 
 test: .venv/ready ## while working: the quick tests, including those on real PostgreSQL servers
-	$(BIN)/pytest $(AT_ONCE) -m '$(WITHOUT_ROOT) and not long' tests
+	$(BIN)/pytest $(AT_ONCE) -m '$(WITHOUT_ROOT) and not long' --ignore=tests/lab tests
 
 ci: .venv/ready ## before merging: everything that CI runs (root)
 	$(MAKE) --jobs 2 --output-sync system-packages types lint-ansible
 	$(MAKE) lint
 	$(BIN)/python -m compileall -q failoverd # lab hosts cannot cache bytecode
 	$(BIN)/pytest $(AT_ONCE_IN_CI) $(AGAIN) -m '$(WITHOUT_ROOT)' tests
-	$(MAKE) sim SECONDS_AT_MOST=200 # `make qualify` runs all of it
+	$(MAKE) sim SECONDS_AT_MOST=100 # `make qualify` runs all of it
 	$(MAKE) lab AT_ONCE_IN_LAB="$(AT_ONCE_IN_LAB) $(AGAIN)"
 	$(MAKE) bench-once
 

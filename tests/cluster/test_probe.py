@@ -88,6 +88,7 @@ async def test_leftover_recovery_target_on_a_standby_is_reported(pair):
     await node_probe.close()
 
 
+@pytest.mark.campaign
 async def test_slow_host_is_not_reported_as_timed_out_while_its_server_answers(pair):
     """A host reported as timed out would block fencing and switchovers."""
 
@@ -141,6 +142,7 @@ async def test_terminated_session_is_reopened(pair):
     await primary.close()
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("host", [False, True])
 async def test_new_connection_is_tried_early_while_the_open_session_hangs(pair, host):
     primary = probe(node(pair, pair.primary))
@@ -171,6 +173,7 @@ async def test_killed_server_refuses_and_hung_server_times_out(pair):
     await primary.close()
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("in_passing", [False, True])
 async def test_timeout_caused_by_event_loop_lag_triggers_no_extra_probes(pair, in_passing):
     """Extra probes would add to the load of an event loop that is already behind."""
@@ -220,6 +223,7 @@ async def test_routine_poll_creates_no_reference_cycles(pair):
         await primary.close()
 
 
+@pytest.mark.campaign
 async def test_thousand_connection_attempts_to_a_hung_server_leak_nothing(pair):
     target = node(pair, pair.primary)
     loop_tasks, open_before = len(asyncio.all_tasks()), descriptors()

@@ -145,6 +145,7 @@ def test_wrong_application_name_is_detected_and_fixed(checked):
     assert "this standby's application_name is walreceiver" in finding["sentence"]
 
 
+@pytest.mark.campaign
 def test_slot_missing_on_the_primary_fails_the_streaming_check(checked):
     checked.sql("pg2", "alter system set primary_slot_name = 'pg2';", "select pg_reload_conf();")
     # The standby notices the missing slot only when it reconnects.

@@ -22,6 +22,8 @@ from tests.qualify.schedule import Selection, batches, select, take_next
 from tests.qualify.units import Job, Suite, Unit
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[2]
 TOY_TESTS = """
 import os, pytest
@@ -157,7 +159,6 @@ def test_only_a_test_that_ran_and_passed_counts_as_passed(checkout, monkeypatch,
     assert "lost commits" in Path("../record", recorded("log")[1][1]).read_text()
 
 
-@pytest.mark.long
 def test_pass_in_a_shared_lab_counts_only_after_its_final_checks(checkout, monkeypatch):
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     Path("tests").mkdir()

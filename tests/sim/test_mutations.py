@@ -156,6 +156,7 @@ def story_of_a_seed_with(mutation):
     return None
 
 
+@pytest.mark.long
 @pytest.mark.timeout(LIMIT_S + 60)
 def test_seed_that_detects_a_defect_is_shrunk_and_printed():
     planted = next(m for m in MUTATIONS if m.name == "asks-before-it-writes")

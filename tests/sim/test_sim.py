@@ -54,6 +54,7 @@ def test_rare_sequence_violates_no_invariant(seed):
     assert run(seed).broken == ""
 
 
+@pytest.mark.long
 def test_minimum_outage_allows_for_a_start_after_a_power_off():
     plans = [p for name, p in primary_lease_scenarios(plan, 1) if "races with the fence" in name]
     assert {run_plan(p).broken for p in plans} == {""}

@@ -160,6 +160,7 @@ def test_confirm_fenced_is_refused_if_the_primary_is_healthy(running):
     assert "pg1 is healthy" in refused.stderr
 
 
+@pytest.mark.long
 def test_reload_rejects_an_invalid_configuration_and_keeps_watching(running):
     assert running.failoverd("reload").returncode == 0
     text = running.config.read_text()

@@ -196,6 +196,7 @@ async def test_refused_login_does_not_turn_a_dropped_table_into_missing_data(pri
     assert raised.value.is_transient, "a server without a free connection refuses in the same way"
 
 
+@pytest.mark.campaign
 async def test_comparison_that_always_times_out_delays_a_rejoin_only_for_a_while(
     primary, standby, monkeypatch
 ):

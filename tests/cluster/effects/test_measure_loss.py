@@ -60,6 +60,7 @@ async def test_disk_that_may_be_from_an_image_gives_only_a_lower_bound(swapped):
     assert ("image" in shrunken.loss.sentence, "image" in rebooted.loss.sentence) == (True, False)
 
 
+@pytest.mark.long
 async def test_wal_of_a_rewound_node_proves_nothing(swapped):
     (swapped[0].data_dir / "backup_label.old").write_text(REWIND_LABEL)
     result = await measured(*swapped)

@@ -90,6 +90,7 @@ def test_final_probe_of_a_very_distant_node_ends_before_the_promote_request_expi
     assert 2 * LAST_LOOK_S + allowance_s * 4 / 3 < ACT_LIFETIME_S
 
 
+@pytest.mark.long
 async def test_slow_host_that_refuses_connections_gets_more_time_to_answer(primary, monkeypatch):
     context = make_unreachable(effect_context(primary), NodeName("pg1"))
     node = context.nodes[NodeName("pg1")]

@@ -104,6 +104,7 @@ async def test_stalled_standby_is_disconnected_while_another_is_ahead(installati
         assert answer.fields["disconnected"] == (str(consumer.pid),)
 
 
+@pytest.mark.long
 async def test_rejoin_takes_no_other_receiver_for_its_standby(primary, tmp_path):
     attempt = Attempt(effect_context(primary), PG1, "not_rejoined")
     with consuming(primary, "pg2", "pg_receivewal", "-D", tmp_path, "--synchronous"):

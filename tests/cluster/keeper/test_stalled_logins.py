@@ -22,6 +22,7 @@ from tests.support.builders import PG1
 from tests.support.waiting import until, wait_until
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "TLS"])
 async def test_changing_orders_leave_one_login_and_streaming_resumes(primary, keeper, has_tls):
     if has_tls:

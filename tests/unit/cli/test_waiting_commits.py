@@ -24,6 +24,7 @@ def test_removing_the_keeper_warns_if_it_is_the_last_receiver(mode, has_standby,
     assert bool(reload_warning(status, configuration)) is warns
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("is_hung", "verb"), [(False, "start"), (True, "restart")])
 def test_status_without_a_daemon_names_the_safe_way_out_first(
     is_hung, verb, tmp_path_factory, monkeypatch

@@ -338,6 +338,7 @@ async def test_requested_round_replaces_a_background_round_on_a_slow_host(
     assert (len(at_once), max(at_once), background.cancelled()) == (2, most_at_once, True)
 
 
+@pytest.mark.long
 async def test_probes_that_are_outdated_twice_are_repeated_before_they_are_judged():
     daemon, judged = watching(), asyncio.Queue()
     changes = [OperatorPause("ann"), OperatorMaintains("ann", PG2, HOUR, "")]

@@ -63,6 +63,7 @@ def test_invalid_conninfo_is_rejected_without_being_shown(broken):
     assert broken not in str(refused.value)
 
 
+@pytest.mark.long
 @given(st.dictionaries(st.from_regex(r"[a-z_]+", fullmatch=True), TEXT))
 def test_conninfo_round_trips(options):
     assert parse_conninfo(write_conninfo(options)) == options

@@ -14,6 +14,7 @@ async def ran(script, **limits):
     return await run_program(("sh", "-c", script), **{"timeout_s": 20, **limits})
 
 
+@pytest.mark.long
 async def test_program_with_endless_output_is_killed_with_bounded_memory():
     tracemalloc.start()
     try:

@@ -116,6 +116,7 @@ async def test_daemon_releases_a_waiting_start_on_a_full_disk(gated, state_disk)
     assert not list(state_disk.place.rglob("permit"))
 
 
+@pytest.mark.campaign
 async def test_watcher_records_starts_and_arms_on_a_full_disk(gated, standby, state_disk):
     state_disk.fill()
     await gated.record(standby)

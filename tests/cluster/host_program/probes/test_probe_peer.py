@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 
+import pytest
+
 from failoverd.demo import postgres
 from tests.cluster.harness.servers import host_client
 from tests.cluster.harness.stalls import locked, waiting_logins
@@ -15,6 +17,7 @@ async def reach(client, seconds="0.2", **more):
     return (await client.call("reach", seconds=seconds, **more)).field("answer")
 
 
+@pytest.mark.long
 async def test_probes_share_one_login_and_get_its_late_answer(primary):
     client = host_client(primary)
     with locked(primary, "pg_authid"):
@@ -25,6 +28,7 @@ async def test_probes_share_one_login_and_get_its_late_answer(primary):
     assert await patient == "accepting"
 
 
+@pytest.mark.long
 async def test_probe_from_another_host_outlasts_its_network_timeout(primary):
     client = host_client(primary)
     with locked(primary, "pg_authid"):
@@ -32,6 +36,7 @@ async def test_probe_from_another_host_outlasts_its_network_timeout(primary):
         assert (answers, waiting_logins(primary)) == (["no_response"] * 4, 1)
 
 
+@pytest.mark.long
 async def test_queries_add_no_login_while_one_is_unanswered(primary):
     """The first `status` of a server asks it for its start time."""
     client = host_client(primary)

@@ -334,6 +334,7 @@ async def test_rejoin_saves_unarchived_wal_unless_the_successor_archives_it(
     assert (segment in saved_segments(pair.old)) is not is_taken_over
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("diverges", [False, True])
 async def test_node_that_always_archives_keeps_its_wal_in_place_unless_it_is_rewound(
     installation, work_dir, running, diverges
@@ -499,6 +500,7 @@ def place_wal(request, work_dir):
         yield move
 
 
+@pytest.mark.campaign
 async def test_rewound_primary_replays_its_own_wal_that_the_source_has_removed(
     each_installation, work_dir, place_wal, running
 ):
@@ -838,6 +840,7 @@ async def resume_without_data_directory(pair):
     assert "started from a new base backup" in sentence
 
 
+@pytest.mark.campaign
 async def test_standby_that_crashes_before_its_rejoin_is_finished_is_started_again(pair):
     postgres.stop(pair.old)
     await fence(pair.old)
@@ -933,6 +936,7 @@ async def test_rejoin_does_not_print_or_leave_the_password(installation, work_di
     assert passfile.stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.campaign
 async def test_rejoin_that_makes_no_progress_quotes_the_servers_log(
     installation, work_dir, running
 ):
@@ -974,6 +978,7 @@ def start_as_a_service_does(server):
     postgres.run([*server.become, *service, *pg_ctl, "-o", options, "start"])
 
 
+@pytest.mark.campaign
 @pytest.mark.skipif(not shutil.which("gcc"), reason="it builds a library")
 async def test_rewind_and_start_repeat_the_services_start_despite_torn_lock_files(pair):
     old = pair.old

@@ -65,6 +65,7 @@ async def test_busy_checkpointer_does_not_delay_a_shutdown_that_the_daemon_ignor
         assert 3 < time.monotonic() - began < LONGEST_DELAY_S + 1  # The script must also start.
 
 
+@pytest.mark.campaign
 async def test_daemons_checkpoint_is_noted_only_while_it_runs(primary, gate):
     def has_note(name):
         return any(name in files for *_, files in os.walk(primary.directory / "host-state"))
@@ -110,6 +111,7 @@ async def test_disarming_ends_the_wait_only_once_the_server_has_stopped(
             assert announcement.wait(10) == 0
 
 
+@pytest.mark.campaign
 async def test_host_stays_up_for_the_wal_that_an_interrupted_shutdown_did_not_send(
     primary, standby, monkeypatch
 ):
@@ -154,6 +156,7 @@ async def repeat_while_delayed(announcement, request):
     return time.monotonic() - began
 
 
+@pytest.mark.campaign
 async def test_host_waits_for_the_fence_after_the_checkpoint_but_not_long_after_it(primary, gate):
     host = host_client(primary)
     with announced(primary, gate) as announcement:
@@ -167,6 +170,7 @@ async def test_host_waits_for_the_fence_after_the_checkpoint_but_not_long_after_
     postgres.start(primary)
 
 
+@pytest.mark.campaign
 async def test_session_of_the_handover_extends_the_wait_only_once(primary, gate):
     with (
         announced(primary, gate) as announcement,
@@ -177,6 +181,7 @@ async def test_session_of_the_handover_extends_the_wait_only_once(primary, gate)
         assert LONGEST_DELAY_S + 1 < time.monotonic() - began < WAIT_FOR_NEXT_STEP_S + 2
 
 
+@pytest.mark.campaign
 async def test_withdrawn_handover_does_not_extend_the_wait(primary, standby, gate):
     host = host_client(primary)
     with announced(primary, gate) as announcement:
@@ -197,6 +202,7 @@ async def test_probes_and_upkeep_do_not_extend_the_wait(primary, gate):
         assert await repeat_while_delayed(announcement, poll) < LONGEST_DELAY_S + 1
 
 
+@pytest.mark.campaign
 async def test_handover_that_never_ends_delays_the_shutdown_up_to_the_limit(primary, gate):
     host = host_client(primary)
     change_script(gate, "DELAY_LIMIT=8500", "DELAY_LIMIT=800")
@@ -207,6 +213,7 @@ async def test_handover_that_never_ends_delays_the_shutdown_up_to_the_limit(prim
     assert LONGEST_DELAY_S + 1 < delay_s < 10
 
 
+@pytest.mark.campaign
 async def test_host_waits_for_a_first_step_that_is_slow_to_arrive(
     primary, standby, gate, monkeypatch
 ):
@@ -238,6 +245,7 @@ async def test_fence_is_repeated_while_it_reaches_the_host_too_late(
     postgres.start(primary)
 
 
+@pytest.mark.campaign
 async def test_host_waits_for_the_disarming_while_a_slow_standby_is_promoted(
     primary, standby, monkeypatch
 ):

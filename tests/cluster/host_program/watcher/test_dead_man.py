@@ -177,7 +177,7 @@ def _titled(server, word):
     return None
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 async def test_expiry_stops_a_crash_recovery_that_began_before_the_guard(gated, standby):
     server = gated.server
     postgres.sql(server, "create table to_replay as select generate_series(1, 2000000);")
@@ -210,7 +210,7 @@ async def test_witness_keeps_the_primary_running_until_it_is_frozen(pair):
     assert not (gated.server.data_dir / "failoverd.guard").exists()
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 async def test_witness_vouches_although_its_login_takes_longer_than_a_grant(gated, standby):
     gated.restart_through_gate()
     postmaster = postgres.postmaster_pid(gated.server)
@@ -221,7 +221,7 @@ async def test_witness_vouches_although_its_login_takes_longer_than_a_grant(gate
     assert postgres.postmaster_pid(gated.server) == postmaster
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 async def test_witness_vouches_in_an_open_session_until_it_is_frozen(gated, standby):
     gated.restart_through_gate()
     postmaster = postgres.postmaster_pid(gated.server)
@@ -240,7 +240,7 @@ async def test_witness_vouches_in_an_open_session_until_it_is_frozen(gated, stan
     gated.wait_until_down()
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 async def test_primary_that_the_switch_stopped_starts_when_its_peer_returns(gated, standby):
     gated.restart_through_gate()
     await gated.arm(standby)
@@ -281,7 +281,7 @@ async def test_lease_without_renewals_is_released_after_its_marker_is_dropped(ga
     assert postgres.postmaster_pid(gated.server) == postmaster
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 @pytest.mark.parametrize("by", ["event", "successor"])
 async def test_lease_that_is_loaded_before_its_first_renewal_is_kept(gated, standby, by):
     """A concurrent `record`, or a new watcher, reads the lease while `arm` is still syncing it."""
@@ -329,7 +329,7 @@ def commit_until_released(gated):
     wait_until(is_released, "the lease is released", timeout_s=40)
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 async def test_lease_is_released_if_its_witness_lags_while_the_daemon_is_away(gated, standby):
     postmaster = postgres.postmaster_pid(gated.server)
     await gated.arm(standby)
@@ -342,7 +342,7 @@ async def test_lease_is_released_if_its_witness_lags_while_the_daemon_is_away(ga
     assert (postgres.postmaster_pid(gated.server), markers(standby)) == (postmaster, [])
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 async def test_lease_is_kept_if_its_witness_lacks_only_commits_that_still_wait(gated, standby):
     waits = "alter system set synchronous_standby_names = '*'; select pg_reload_conf();"
     postgres.sql(gated.server, waits)
@@ -355,7 +355,7 @@ async def test_lease_is_kept_if_its_witness_lacks_only_commits_that_still_wait(g
     commit_until_released(gated)
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 async def test_lease_is_kept_while_the_daemon_asks_for_that_through_the_witness(gated, standby):
     name, host = (await gated.arm(standby, hold="600")).field("arming"), host_client(standby)
     identity = {"system_identifier": (await host.facts()).system_identifier}
@@ -419,7 +419,7 @@ async def test_switch_verbs_refuse_expired_or_invalid_requests(gated):
     assert await gated.switch_state() == "disarmed"
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 async def test_watcher_recreates_its_removed_state_and_can_still_be_disarmed(gated, standby):
     await gated.arm(standby)
     pid = gated.watcher().pid
@@ -429,7 +429,7 @@ async def test_watcher_recreates_its_removed_state_and_can_still_be_disarmed(gat
     assert (gated.watcher().pid, gated.watcher().phase) == (pid, "released")
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 async def test_switch_is_not_called_disarmed_while_its_state_is_missing(gated, standby):
     await gated.arm(standby, ttl="3000")
     pid = gated.watcher().pid
@@ -444,7 +444,7 @@ async def test_switch_is_not_called_disarmed_while_its_state_is_missing(gated, s
     assert gated.watcher().phase == "released"
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 async def test_switch_is_not_marked_while_the_gate_is_open(gated, standby):
     gated.restart_through_gate()
     await gated.host.act("gate", mode="open")
@@ -452,7 +452,7 @@ async def test_switch_is_not_marked_while_the_gate_is_open(gated, standby):
     assert postgres.sql(gated.server, VIEWS) == "0"
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 async def test_killed_watcher_takes_its_view_off_the_standby_and_refuses_renewals(gated, standby):
     gated.restart_through_gate()
     answer = await gated.arm(standby)
@@ -464,7 +464,7 @@ async def test_killed_watcher_takes_its_view_off_the_standby_and_refuses_renewal
     assert renewal.field("verdict") == "not_watching"
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 async def test_frozen_standby_shows_the_view_of_a_primary_that_was_lost(gated, standby):
     gated.restart_through_gate()
     name, host = (await gated.arm(standby)).field("arming"), host_client(standby)

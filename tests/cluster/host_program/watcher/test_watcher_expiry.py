@@ -37,6 +37,7 @@ def pid_of_held_start(gated):
     return int(str(request.readlink()).partition(",")[2])
 
 
+@pytest.mark.campaign
 async def test_old_lease_spares_a_node_that_became_a_standby_and_is_promoted(gated, standby):
     gated.restart_through_gate()
     await gated.arm(standby)
@@ -66,6 +67,7 @@ async def test_start_that_bypasses_the_gate_is_killed(gated, standby):
     gated.wait_until_down()
 
 
+@pytest.mark.campaign
 async def test_watcher_logs_the_override_when_it_stops_the_server(gated, standby):
     gated.restart_through_gate()
     gated.end_watcher()
@@ -84,6 +86,7 @@ async def test_watcher_logs_the_override_when_it_stops_the_server(gated, standby
     assert message.endswith(f" --unit pg.service --override {gated.server.data_dir}\n")
 
 
+@pytest.mark.campaign
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can raise a priority")
 async def test_server_that_the_watcher_starts_does_not_inherit_its_priority(gated, standby):
     gated.restart_through_gate()
@@ -124,6 +127,7 @@ async def shutdown_that_waits_for(standby, gated):
         postgres.signal_all(standby, signal.SIGCONT)
 
 
+@pytest.mark.campaign
 async def test_shutdown_that_the_watcher_ends_by_a_kill_is_not_undone(gated, standby):
     """The process that refuses a connection looks like a session to the watcher."""
     async with shutdown_that_waits_for(standby, gated):
@@ -134,6 +138,7 @@ async def test_shutdown_that_the_watcher_ends_by_a_kill_is_not_undone(gated, sta
     assert not postgres.processes(gated.server)
 
 
+@pytest.mark.campaign
 async def test_shutdown_that_ends_while_the_watcher_looks_is_not_undone(gated, standby):
     """The postmaster removes its PID file just before it exits. Here that moment lasts longer."""
     async with shutdown_that_waits_for(standby, gated):
@@ -145,6 +150,7 @@ async def test_shutdown_that_ends_while_the_watcher_looks_is_not_undone(gated, s
     assert not postgres.processes(gated.server)
 
 
+@pytest.mark.campaign
 async def test_clean_shutdown_outlasts_the_lease_and_is_not_undone(gated, standby):
     async with shutdown_that_waits_for(standby, gated):
         gated.wait_for_phase("expired")
@@ -155,6 +161,7 @@ async def test_clean_shutdown_outlasts_the_lease_and_is_not_undone(gated, standb
     assert (await gated.host.facts()).control_state == "shut down"
 
 
+@pytest.mark.campaign
 async def test_start_that_fails_before_the_gate_is_tried_again(gated, standby):
     flag, script = gated.server.directory / "host-state/fail-once", gated.server.directory / "flaky"
     # The watcher already runs as the server's user.
@@ -198,6 +205,7 @@ async def test_start_that_the_gate_gave_up_on_follows_when_the_gate_is_opened(ga
     gated.wait_until_writable()
 
 
+@pytest.mark.campaign
 async def test_witness_vouches_at_its_last_address_if_its_name_does_not_resolve(gated, standby):
     name = "no..name"  # The lookup fails without a name server.
     login = f"host={name} port={standby.port} user={postgres.SUPERUSER}"
@@ -212,6 +220,7 @@ async def test_witness_vouches_at_its_last_address_if_its_name_does_not_resolve(
     assert (gated.watcher().phase, postgres.postmaster_pid(gated.server)) == ("armed", pid)
 
 
+@pytest.mark.campaign
 async def test_last_address_is_not_used_while_some_peer_is_no_witness(gated, standby):
     name = "no..name"
     login = f"host={name} port={standby.port} user={postgres.SUPERUSER}"

@@ -106,6 +106,7 @@ async def test_server_is_killed_if_another_node_may_have_been_promoted(
     assert len(markers(standby)) == 1
 
 
+@pytest.mark.campaign
 async def test_next_watcher_continues_a_suspended_server(primary, standby):
     await arm(primary, standby, ttl=TTL_CS)
     pid = postgres.postmaster_pid(primary.server)
@@ -119,6 +120,7 @@ async def test_next_watcher_continues_a_suspended_server(primary, standby):
         assert_continues(primary, standby, pid)
 
 
+@pytest.mark.campaign
 async def test_second_witness_saves_the_server_if_the_first_is_down(
     primary, standby, installation, work_dir, running
 ):
@@ -132,6 +134,7 @@ async def test_second_witness_saves_the_server_if_the_first_is_down(
     assert_continues(primary, second, pid)
 
 
+@pytest.mark.campaign
 async def test_peers_are_asked_again_after_a_stall_during_the_suspension(primary, standby):
     await arm(primary, standby, ttl=TTL_CS)
     pid = postgres.postmaster_pid(primary.server)
@@ -144,6 +147,7 @@ async def test_peers_are_asked_again_after_a_stall_during_the_suspension(primary
     assert_continues(primary, standby, pid)
 
 
+@pytest.mark.campaign
 async def test_starved_host_gets_more_time_to_reach_its_peers(primary, standby):
     await arm(primary, standby, ttl=TTL_CS)
     pid = postgres.postmaster_pid(primary.server)
@@ -159,6 +163,7 @@ async def test_starved_host_gets_more_time_to_reach_its_peers(primary, standby):
     assert_continues(primary, standby, pid)
 
 
+@pytest.mark.campaign
 async def test_session_that_the_daemon_opened_during_the_stall_is_continued(primary, standby):
     pid = postgres.postmaster_pid(primary.server)
     async with session_of(primary.server, DAEMON_ROLE) as session:
@@ -176,6 +181,7 @@ async def test_session_that_the_daemon_opened_during_the_stall_is_continued(prim
         assert "T" not in map(state_of, postgres.processes(primary.server))
 
 
+@pytest.mark.campaign
 async def test_frozen_witness_does_not_continue_a_server_whose_host_keeps_stalling(
     primary, standby
 ):

@@ -183,7 +183,7 @@ def statuses_at_once(server, path, count=4):
         return set(pool.map(lambda _: answer(server, path)[0], range(count)))
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 @pytest.mark.parametrize("catalog", ["pg_class", "pg_authid"])
 def test_locked_catalog_fails_every_check_with_one_login_until_it_is_released(primary, catalog):
     with locked(primary, catalog):
@@ -194,7 +194,7 @@ def test_locked_catalog_fails_every_check_with_one_login_until_it_is_released(pr
     assert statuses_at_once(primary, "/primary") == {200}
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 def test_stalled_upstream_gets_one_login(primary, standby):
     with locked(primary, "pg_class"):
         # The standby replays the lock too, so its own answers come from a stand-in.

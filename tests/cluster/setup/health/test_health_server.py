@@ -185,6 +185,7 @@ def test_answer_is_repeated_whatever_the_headers_but_not_for_an_incomplete_reque
         assert len(responder.runs) == 3
 
 
+@pytest.mark.long
 def test_renewal_is_repeated_after_a_failure_and_needs_no_slot_of_the_requests(tmp_path):
     program = f"""
 ! grep -q slow || exec tail --pid=$PPID -f /dev/null

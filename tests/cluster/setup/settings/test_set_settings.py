@@ -101,6 +101,7 @@ def test_commands_of_the_manual_set_and_reset(site):
     site.wait_for_value("work_mem", "4MB")
 
 
+@pytest.mark.campaign
 def test_repeat_changes_only_a_server_that_lacks_the_value(site):
     def changed(*options):
         result = site.run("set", "--yes", "--json", "work_mem=7MB", "--reset", "a.b", *options)
