@@ -133,15 +133,31 @@ def _fenced_nodes(attempt: Attempt) -> set[NodeName]:
 
 async def _stopped_nodes(attempt: Attempt) -> dict[NodeName, tuple[str, ...]]:
     """Return the nodes that this failover stopped, each with the WAL files it had not archived."""
-    epoch, limit_s = {"epoch": str(attempt.epoch)}, attempt.context.limits.freeze_s
-    answers = await attempt.of_others(lambda other: other.call("unarchived", epoch, limit_s))
-    unarchived: dict[NodeName, tuple[str, ...]] = {}
-    for name, answer in answers.items():
-        has_our_wal = name not in attempt.context.memory.forked
-        if has_our_wal and answer.done and answer.field("verdict") == "read":
-            attempt.runs.add(answer)
-            unarchived[name] = tuple(answer.fields.get("unarchived", ()))
-    return unarchived
+    listed = await attempt.of_others(_unarchived_files)
+    return {name: files for name, files in listed.items() if files is not None}
+
+
+async def _unarchived_files(node: Attempt) -> tuple[str, ...] | None:
+    """Return a node's unarchived WAL files, or None if this failover did not stop the node."""
+    context = node.context
+    answer = await node.call("unarchived", {"epoch": str(node.epoch)}, context.limits.freeze_s)
+    if node.name in context.memory.forked or not answer.done or answer.field("verdict") != "read":
+        return None
+    node.runs.add(answer)
+    return tuple(answer.fields.get("unarchived", ()))
+
+
+async def hand_over_archiving(old: Attempt, primary: Attempt) -> None:
+    """Let the new primary take over an old primary's unarchived WAL before that node rejoins.
+
+    The rejoin after a switchover does not wait for `prepare_primary`, and moves whatever was not
+    taken over out of pg_wal. Another switchover would then miss those files. A failure here loses
+    nothing, and `prepare_primary` reports any gap.
+    """
+    wal = old.context.wal.get(old.name)
+    has_unarchived_wal = wal is not None and wal.epoch == old.epoch and wal.unarchived > 0
+    if has_unarchived_wal and (files := await _unarchived_files(old)):
+        await primary.act_now("take_over", old.context.limits.freeze_s, segments=" ".join(files))
 
 
 MAX_LISTED_FILES = 20

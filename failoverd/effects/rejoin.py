@@ -31,6 +31,7 @@ from failoverd.effects.attempt import Attempt, NotDone, failure_text
 from failoverd.effects.compare_data import MOST_ATTEMPTS, NotCompared, missing_on_successor
 from failoverd.effects.context import EffectContext
 from failoverd.effects.drain_logical_slots import drain_logical_slots
+from failoverd.effects.prepare_primary import hand_over_archiving
 from failoverd.effects.rejoin_arguments import copy_arguments, following_arguments, limit_arguments
 from failoverd.effects.repoint import missing_wal
 from failoverd.effects.retain_wal import secure_consumers
@@ -264,6 +265,7 @@ async def _start_on_host(
     purpose = {"method": "copy"} if effect.copied else {}
     if shutdown and not effect.copied:
         purpose["shutdown"] = shutdown
+    await hand_over_archiving(attempt, primary)
     ready = await primary.act_now("rejoin_source", SOURCE_LIMIT_S, slot=slot, **purpose)
     if not ready.done:
         sentence = (

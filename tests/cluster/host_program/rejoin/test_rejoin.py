@@ -16,7 +16,8 @@ import pytest
 
 from failoverd.config.grants import replication_grants
 from failoverd.config.models import Replication
-from failoverd.core.facts.values import Epoch, NodeName
+from failoverd.core.facts.evidence import WalEnd
+from failoverd.core.facts.values import Epoch, Lsn, NodeName, Timeline
 from failoverd.core.state.effects import Rejoin
 from failoverd.core.state.results import Rejoined, Rejoining
 from failoverd.demo import postgres
@@ -24,6 +25,7 @@ from failoverd.demo.postgres import Binaries
 from failoverd.effects.attempt import Attempt
 from failoverd.effects.perform import perform
 from failoverd.effects.rejoin import _host_failure
+from failoverd.effects.wal_on_disk import WalOnDisk
 from failoverd.transport.local import LocalHost
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
@@ -332,6 +334,25 @@ async def test_rejoin_saves_unarchived_wal_unless_the_successor_archives_it(
         assert (await host_client(pair.new).act("take_over", segments=segment)).done
     await pair.rejoin()
     assert (segment in saved_segments(pair.old)) is not is_taken_over
+
+
+async def test_rejoin_before_the_new_primary_is_prepared_hands_over_unarchived_wal(
+    installation, work_dir, running
+):
+    settings = {"archive_mode": "on", "archive_command": "false", "wal_keep_size": "256MB"}
+    pair = Pair(installation, work_dir, running, **settings)
+    segment = await fail_over_beside_a_broken_archive(pair)
+    context = context_with_credentials(pair.new, pair.old)
+    end = WalEnd(Timeline(1), Lsn(0), Lsn(0))
+    context.wal[NodeName("pg1")] = WalOnDisk(Epoch(7), end, 16 << 20, 8192, unarchived=1)
+    rejoin = Rejoin(NodeName("pg1"), NodeName("pg2"), Epoch(7))
+    answer = await poll_until(
+        lambda: perform(rejoin, context), lambda answer: not isinstance(answer, Rejoining)
+    )
+    assert isinstance(answer, Rejoined), answer
+    assert (pair.new.data_dir / "pg_wal" / "archive_status" / f"{segment}.ready").exists()
+    assert (pair.old.data_dir / "pg_wal" / segment).exists()
+    assert segment not in saved_segments(pair.old)
 
 
 @pytest.mark.campaign
