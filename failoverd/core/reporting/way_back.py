@@ -191,8 +191,7 @@ def _for_host(plan: StepPlan, node: NodeName) -> StepPlan | str | None:
         if look.outcome is not Outcome.MISCONFIGURED:
             return f"failoverd is waiting for the host of {node} to boot, or to be replaced."
     elif node in memory.maintenance:
-        summary = f"When the work on {node} is done, end its maintenance."
-        return _offered(plan, summary, events.OperatorMaintains("", node, None))
+        return _with_maintenance_ended(plan, node)
     if machine.awaits_upgrade(node):
         return _command(plan, f"Finish the upgrade of {node}.", node, SETUP)
     if look.outcome in SILENT and not (report.heard or report.is_host_slow):
@@ -204,8 +203,7 @@ def _for_host(plan: StepPlan, node: NodeName) -> StepPlan | str | None:
         summary = f"Stop the other cluster's server on {node}, and move its data away."
         return plan.then("", NextStep(Action.REPAIR_SERVER, summary, node))
     if node in memory.moved:
-        summary = f"If you have moved the data of {node}, accept that."
-        return _offered(plan, summary, events.OperatorAccepts("", node))
+        return _with_move_accepted(plan, node)
     gate = machine.gates.get(node)
     if (look.outcome is Outcome.MISCONFIGURED and look.code != BECOME) or (gate and gate.missing):
         return _command(plan, f"Reinstall what is missing on {node}.", node, setup)
@@ -253,6 +251,19 @@ def _offered(
         plan = plan.then("", NextStep(Action.CONFIGURE, edit, command.node, "failoverd reload"))
         plan = replace(plan, policy=replace(plan.policy, can_rejoin=True))
     return plan.run("", summary, command, risk, detail) if plan.accepts(command) else None
+
+
+def _with_move_accepted(plan: StepPlan, node: NodeName) -> StepPlan | None:
+    summary = f"If you have moved the data of {node}, accept that."
+    return _offered(plan, summary, events.OperatorAccepts("", node))
+
+
+def _with_maintenance_ended(plan: StepPlan, node: NodeName) -> StepPlan | None:
+    """Add the end of a node's maintenance, after accepting a move that was part of the work."""
+    if not other_cluster_at(plan.machine.memory, plan.machine.view.report(node)):
+        plan = _with_move_accepted(plan, node) or plan
+    summary = f"When the work on {node} is done, end its maintenance."
+    return _offered(plan, summary, events.OperatorMaintains("", node, None))
 
 
 def _rejoined(plan: StepPlan, node: NodeName, summary: str, risk: str = "") -> StepPlan | None:

@@ -41,6 +41,7 @@ from tests.support.builders import (
     streaming,
     watching,
 )
+from tests.support.readiness import FOUND
 from tests.support.strict_pair import StrictPair
 from tests.support.ways_out import without_data
 
@@ -100,6 +101,15 @@ def test_node_in_maintenance_is_not_started():
     daemon = watching(READY)
     daemon.told(OperatorMaintains("ann", PG2, WallTime(daemon.now.wall + 600)))
     assert steps(daemon.sees(healthy(), STOPPED)) == ["failoverd maintenance off pg2"]
+
+
+def test_data_that_was_moved_during_maintenance_is_accepted_first():
+    daemon = watching(READY)
+    daemon.told(OperatorMaintains("ann", PG2, WallTime(daemon.now.wall + 600)))
+    moved = {PG2: replace(FOUND, data_dir="/elsewhere")}
+    memory = replace(daemon.machine.memory, installations={PG2: FOUND}, moved=moved)
+    daemon.machine = replace(daemon.machine, memory=memory)
+    assert steps(daemon) == ["failoverd accept pg2", "failoverd maintenance off pg2"]
 
 
 @pytest.mark.parametrize("choice", [RejoinChoice.AUTO, RejoinChoice.MANUAL])
