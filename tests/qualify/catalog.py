@@ -31,6 +31,7 @@ PREPARATIONS = {
     "test_ansible.py": "make .cache/ansible/ready",
 }
 NEED_IDLE_MACHINE = (
+    "test_every_node_returns.py::test_old_primary_is_quick_after_a_power_loss_unless_it_has_commits_to_inspect",
     "test_idle_footprint.py",
     "test_idle_probe.py",
     "test_pgbouncer_clients.py",

@@ -97,7 +97,7 @@ def test_primary_whose_data_was_deleted_is_replaced_and_rebuilt_on_command(lab):
     assert "pg1 lost its data directory" in status
     report = cluster.monitor.failoverd_output("report")
     assert "does not respond." not in report
-    assert "failoverd rebuild pg1" in report
+    assert "Run `failoverd status` for the way to bring it back." in report
     refused = cluster.monitor.failoverd("rejoin", "pg1", "--yes", check=False)
     assert "failoverd rebuild pg1" in refused.stderr
     cluster.monitor.failoverd("rebuild", "pg1", "--yes", timeout_s=180)
