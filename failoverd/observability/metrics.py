@@ -34,7 +34,7 @@ from failoverd.core.state.jobs import Job, TargetJob, leads_to_primary
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import BlockReason, StateName, name_of
 from failoverd.observability.cluster_metrics import LOOKS, STEPS, ClusterMetrics, Durations
-from failoverd.observability.node_status import lag_bytes, role_of
+from failoverd.observability.node_status import current_role, lag_bytes
 from failoverd.observability.problems.problem import Kind, Level
 
 Labels = tuple[str, ...]
@@ -124,8 +124,9 @@ def _reports(cluster: ClusterMetrics) -> Iterator[NodeReport]:
 
 def _roles(cluster: ClusterMetrics) -> Samples:
     for report in _reports(cluster):
+        current = current_role(report, _reports(cluster), cluster.machine.memory)
         for role in ("primary", "standby", "unknown"):
-            yield (report.name, role), role == role_of(report)
+            yield (report.name, role), role == current
 
 
 def _jobs(cluster: ClusterMetrics) -> Samples:
@@ -492,7 +493,8 @@ METRICS = (
     ),
     Metric(
         "failoverd_node_role", "gauge", ("node", "role"),
-        "1 for the node's role in the latest poll, which is unknown if it did not answer.",
+        "1 for the node's role in the latest poll. The role is unknown if the node did not answer,"
+        " or if it was a primary and another node has become one since that poll.",
         _roles,
     ),
     Metric(

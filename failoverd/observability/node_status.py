@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 
 from failoverd.core.commands.rebuild import why_copy_blocks_commits
@@ -12,6 +13,7 @@ from failoverd.core.commands.stopping_standby import (
 )
 from failoverd.core.diagnosis.consumer_slots import consumer_slots
 from failoverd.core.diagnosis.diagnosis import FINE
+from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.diagnosis.node_identity import changed_identity
 from failoverd.core.diagnosis.replay import backlog_bytes, backlog_sentence
 from failoverd.core.diagnosis.signs_of_life import last_heard_by
@@ -71,7 +73,7 @@ def node_status(
         "address": f"{policy.nodes[name].host}:{policy.nodes[name].port}",
         "site": policy.nodes[name].site,
         "up": report.heard,
-        "role": role_of(report),
+        "role": current_role(report, machine.view.nodes.values(), machine.memory),
         "expected_primary": name == machine.memory.primary,
         "held": str(report.held.outcome),
         "fresh": str(report.fresh.outcome),
@@ -290,10 +292,28 @@ def _divergence(machine: Machine, node: NodeName) -> DivergenceStatus | None:
     }
 
 
-def role_of(report: NodeReport) -> str:
+def _role_of(report: NodeReport) -> str:
     if report.server is None:
         return "unknown"
     return "standby" if report.server.in_recovery else "primary"
+
+
+def current_role(report: NodeReport, reports: Iterable[NodeReport], memory: Memory) -> str:
+    """Return the role in a node's latest probe, or "unknown" if that may be out of date.
+
+    A primary that was last seen before another node became writable may have been stopped in
+    between. Counting both would report a split brain during a switchover.
+    """
+    is_superseded = (
+        report.server is not None
+        and report.writable
+        and any(
+            memory.writable_since.get(other.name, other.server.seen_at) > report.server.seen_at
+            for other in reports
+            if other.name != report.name and other.server is not None and other.writable
+        )
+    )
+    return "unknown" if is_superseded else _role_of(report)
 
 
 def lag_bytes(report: NodeReport, machine: Machine) -> int | None:
@@ -318,4 +338,4 @@ def _last_role(report: NodeReport, machine: Machine) -> str:
     server, memory = report.server or report.last_server, machine.memory
     if report.name == memory.primary and server and server.seen_at < memory.primary_since:
         server = replace(server, in_recovery=False)
-    return role_of(replace(report, server=server))
+    return _role_of(replace(report, server=server))

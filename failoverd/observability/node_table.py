@@ -89,7 +89,7 @@ def node_state(node: NodeStatus) -> str:
         return f"no SSH ({_outcome_text(node['host'])})"
     if not node["upstream_is_up"]:
         return f"waiting for {node['follows']}"
-    if node["role"] == "primary":
+    if "primary" in (node["role"], node["last_role"]):
         return RUNNING
     return node["replication_fault"] or node["receiver"] or "not streaming"
 
