@@ -145,7 +145,8 @@ def _node(card: _Card, node: NodeStatus, right: int) -> Iterator[str]:
         yield f'<path class="cross" d="M{right - 22} {y + 30}l10 10m0 -10l-10 10"/>'
     yield f'<g class="{kind}">'
     room = right - x - 20
-    role = "primary" if is_primary else "" if node["role"] == "unknown" else node["role"]
+    seen_role = "" if node["role"] == "unknown" else node["role"]
+    role = "primary" if is_primary and not node["being_replaced"] else seen_role
     yield svg_text("name", x + 12, y + 21, card.name, room - 70)
     yield svg_text("role", right - 12, y + 21, role)
     yield svg_text("small", x + 12, y + 39, node["address"], room - 16)

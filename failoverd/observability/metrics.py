@@ -124,7 +124,7 @@ def _reports(cluster: ClusterMetrics) -> Iterator[NodeReport]:
 
 def _roles(cluster: ClusterMetrics) -> Samples:
     for report in _reports(cluster):
-        current = current_role(report, _reports(cluster), cluster.machine.memory)
+        current = current_role(report, _reports(cluster), cluster.machine)
         for role in ("primary", "standby", "unknown"):
             yield (report.name, role), role == current
 
@@ -494,7 +494,7 @@ METRICS = (
     Metric(
         "failoverd_node_role", "gauge", ("node", "role"),
         "1 for the node's role in the latest poll. The role is unknown if the node did not answer,"
-        " or if it was a primary and another node has become one since that poll.",
+        " or if failoverd has replaced it as the primary since that poll.",
         _roles,
     ),
     Metric(

@@ -13,7 +13,6 @@ from failoverd.core.commands.stopping_standby import (
 )
 from failoverd.core.diagnosis.consumer_slots import consumer_slots
 from failoverd.core.diagnosis.diagnosis import FINE
-from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.diagnosis.node_identity import changed_identity
 from failoverd.core.diagnosis.replay import backlog_bytes, backlog_sentence
 from failoverd.core.diagnosis.signs_of_life import last_heard_by
@@ -73,7 +72,7 @@ def node_status(
         "address": f"{policy.nodes[name].host}:{policy.nodes[name].port}",
         "site": policy.nodes[name].site,
         "up": report.heard,
-        "role": current_role(report, machine.view.nodes.values(), machine.memory),
+        "role": current_role(report, machine.view.nodes.values(), machine),
         "expected_primary": name == machine.memory.primary,
         "held": str(report.held.outcome),
         "fresh": str(report.fresh.outcome),
@@ -298,22 +297,22 @@ def _role_of(report: NodeReport) -> str:
     return "standby" if report.server.in_recovery else "primary"
 
 
-def current_role(report: NodeReport, reports: Iterable[NodeReport], memory: Memory) -> str:
-    """Return the role in a node's latest probe, or "unknown" if that may be out of date.
+def current_role(report: NodeReport, reports: Iterable[NodeReport], machine: Machine) -> str:
+    """Return the role in a node's latest probe, or "unknown" if its replacement has outdated that.
 
-    A primary that was last seen before another node became writable may have been stopped in
-    between. Counting both would report a split brain during a switchover.
+    A replaced primary's last probe may precede its fence. Counting it beside its successor would
+    report a split brain during a switchover. Any other pair of primaries stays visible.
     """
-    is_superseded = (
-        report.server is not None
-        and report.writable
-        and any(
-            memory.writable_since.get(other.name, other.server.seen_at) > report.server.seen_at
-            for other in reports
-            if other.name != report.name and other.server is not None and other.writable
-        )
+    server, memory = report.server, machine.memory
+    if server is None or server.in_recovery:
+        return _role_of(report)
+    is_superseded = any(
+        (other.name in machine.promotion_requested or report.began_at < memory.primary_since)
+        and server.seen_at < memory.writable_since.get(other.name, other.server.seen_at)
+        for other in reports
+        if other.name != report.name and other.server is not None and other.writable
     )
-    return "unknown" if is_superseded else _role_of(report)
+    return "unknown" if is_superseded else "primary"
 
 
 def lag_bytes(report: NodeReport, machine: Machine) -> int | None:

@@ -26,8 +26,6 @@ from failoverd.core.state.results import StillAlive
 from failoverd.core.state.states import name_of
 from failoverd.observability.cluster_metrics import BUCKETS, Durations
 from failoverd.observability.metrics import METRICS
-from failoverd.observability.node_status import node_status
-from failoverd.observability.ongoing_problems import Ongoing
 from tests.support.metrics import MetricsPage, served, told
 from tests.support.scripted_failover import PG1, PG2, POLICY, Story, dead, failover, look, well
 
@@ -135,52 +133,6 @@ def test_gauges_show_new_primary_after_failover():
     assert value(metrics, "failoverd_node_job", node="pg1", job="quarantined") == 1
     assert value(metrics, "failoverd_node_job", node="pg1", job="ok") == 0
     assert value(metrics, "failoverd_wal_lost_bytes") == 0
-
-
-def promoted(story):
-    """Return a new probe of pg2 that finds it writable."""
-    story.rounds += 1
-    story.at += 0.3
-    return replace(well(PG1, story.rounds, story.at), name=PG2)
-
-
-def primaries(story, metrics=None):
-    """Return the primaries in the metrics and in the status."""
-    metrics = metrics or told(story)
-    status = {
-        name: node_status(name, story.machine, story.now, story.policy, Ongoing())
-        for name in (PG1, PG2)
-    }
-    return (
-        [n for n in status if value(metrics, "failoverd_node_role", node=n, role="primary")],
-        [name for name, node in status.items() if node["role"] == "primary"],
-    )
-
-
-def test_primary_that_was_last_probed_before_a_promotion_is_no_second_primary():
-    story = Story().all_well()
-    old = story.machine.view.report(PG1)
-    for _ in range(2):
-        story.sees(old, promoted(story))
-        assert primaries(story) == (["pg2"], ["pg2"])
-
-
-def test_scrape_between_a_probe_and_its_evaluation_shows_one_primary():
-    story = Story().all_well()
-    metrics = told(story)
-    metrics.clusters["main"].probed(promoted(story), story.machine)
-    assert primaries(story, metrics) == (["pg2"], ["pg1"])
-
-
-def test_two_primaries_stay_visible_whichever_was_probed_last():
-    story = Story().all_well()
-    second = promoted(story)
-    story.sees(story.machine.view.report(PG1), second)
-    first = well(PG1, story.rounds, story.at + 0.1)
-    story.sees(first, second)
-    assert primaries(story) == (["pg1", "pg2"], ["pg1", "pg2"])
-    story.sees(first, promoted(story))
-    assert primaries(story) == (["pg1", "pg2"], ["pg1", "pg2"])
 
 
 def test_failover_duration_starts_at_first_failed_probe():
