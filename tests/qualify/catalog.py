@@ -36,6 +36,7 @@ NEED_IDLE_MACHINE = (
     "test_idle_probe.py",
     "test_pgbouncer_clients.py",
     "test_reboot.py::test_documented_command_reboots_all_hosts_without_a_client_error",
+    "test_shutdown_handover.py::test_every_route_follows_and_pgbouncers_clients_only_wait",
     "test_shutdown_handover.py::test_reboot_of_the_primary_costs_about_as_much_as_a_switchover",
     "test_shutdown_harm.py::test_shutdown_is_delayed_by_at_most_five_seconds_without_the_daemon",
     "test_shutdown_sequences.py::test_every_host_is_rebooted_in_turn_without_a_command",
