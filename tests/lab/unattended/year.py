@@ -25,7 +25,8 @@ wal_keep_size = 128MB
 """
 ROOT = "/etc/ssl/lab-root.crt"
 VERIFIED = f"sslmode=verify-full sslrootcert={ROOT}"
-FREE_AT_SETUP_MB = 2800
+FREE_AT_SETUP_MB = 3100
+"""Room for the last month's rebuild: two copies of 1.2 GB, and a pg_wal of up to 500 MB."""
 PASSWORD_FILES = ("password", "replication", "health")
 DATA_BYTES = "select pg_database_size(current_database())"
 CREATE_TABLE = "create table orders (body text); alter table orders alter body set storage plain"
