@@ -176,4 +176,10 @@ def result(after: Status) -> str:
 
 
 def verdict_text(status: Status) -> str:
-    return (status.get("headline") or [status["sentence"]])[0]
+    """Return the verdict, followed by the steps if it asks for the operator.
+
+    The steps of a blocked failover are left out, because `follow` prints them.
+    """
+    headline = (status.get("headline") or [status["sentence"]])[0]
+    needs_steps = status.get("verdict", {}).get("needs_operator") and not status["blocked"]
+    return "\n".join([headline, *(to_do_lines(status) if needs_steps else ())])

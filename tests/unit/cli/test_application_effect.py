@@ -13,7 +13,9 @@ from failoverd.cli.application_effect import write_pause_text
 from failoverd.cli.following import follow, result
 from failoverd.cli.main import cli
 from failoverd.core.facts.cluster import HostReport
+from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.daemon.dry_run import dry_run_document
+from failoverd.observability.step_lines import step_document
 from tests.lab.harness.checks.terminal_output import ROWS, rows
 from tests.support.builders import healthy, streaming
 from tests.support.dry_run import nodes
@@ -65,6 +67,20 @@ def test_only_clients_of_a_pausing_target_are_said_to_wait(force):
 def test_result_ends_with_the_verdict():
     status = {"headline": ["verdict", "forecast"], "details": ["outage"]}
     assert result(status) == "outage\nverdict"
+
+
+@pytest.mark.parametrize("needs_operator", [False, True])
+def test_result_names_the_steps_if_the_verdict_needs_the_operator(needs_operator):
+    step = NextStep(Action.COMMAND, "Copy pg1 again.", command="failoverd rejoin pg1")
+    status = {
+        "headline": ["verdict"],
+        "verdict": {"needs_operator": needs_operator},
+        "blocked": None,
+        "next_steps": [],
+        "repair_steps": [step_document(step)],
+    }
+    steps = ["1. Copy pg1 again: failoverd rejoin pg1"] if needs_operator else []
+    assert result(status).splitlines() == ["verdict", *steps]
 
 
 @pytest.mark.usefixtures("pair")
