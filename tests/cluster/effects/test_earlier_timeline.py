@@ -40,8 +40,14 @@ def catch_up(standby, primary):
 
 
 def promote(server):
-    postgres.sql(server, "select pg_promote();")
-    servers.wait_until(lambda: not servers.in_recovery(server), "it takes writes")
+    def is_promoted():
+        # A standby that loses its stream may first sleep for the retry interval.
+        # A reload wakes it.
+        postgres.sql(server, "select pg_reload_conf();")
+        return not servers.in_recovery(server)
+
+    postgres.sql(server, "select pg_promote(wait => false);")
+    servers.wait_until(is_promoted, "it takes writes")
 
 
 def lose_successor(cluster, candidate, megabytes=0.2):
