@@ -109,7 +109,7 @@ MONTHS = (
     (AgingCluster.replace_secrets, reboot),
     (AgingCluster.replace_certificates, power_cut),
     (AgingCluster.upgrade_packages, partition),
-    (AgingCluster.remove_saved_wal, long_absence_of_the_standby),
+    (AgingCluster.remove_kept_data, long_absence_of_the_standby),
 )
 
 

@@ -122,10 +122,11 @@ class AgingCluster(InstalledCluster):
             neighbors.upgrade_unattended(host)
             host.sync()
 
-    def remove_saved_wal(self) -> None:
-        """Remove what each rewind has asked the operator to remove. A copy needs that room."""
+    def remove_kept_data(self) -> None:
+        """Remove what each rejoin has asked the operator to remove. A copy needs that room."""
         for server in self.servers:
-            server.run(["sh", "-c", f"rm -rf {server.data_dir}.failoverd/wal-*"])
+            kept = f"{server.data_dir}.failoverd"
+            server.run(["sh", "-c", f"rm -rf {kept}/wal-* {kept}/old-*"])
             server.sync()
 
     def _trust(self, host, *authorities) -> None:
