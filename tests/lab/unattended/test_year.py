@@ -18,7 +18,7 @@ from tests.lab.harness.clusters.booted import RECOVERY_S
 from tests.lab.harness.hosts import neighbors
 from tests.lab.harness.hosts.powered import Shutdown
 from tests.lab.unattended.scenarios import measure
-from tests.lab.unattended.year import AgingCluster
+from tests.lab.unattended.year import AgingCluster, PredictableServer
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(3600)]
 
@@ -121,6 +121,7 @@ def wait_until_well(cluster):
 def new_cluster(lab):
     cluster = AgingCluster.build(
         lab,
+        kind=PredictableServer,
         keeper=True,
         setup_options=["--health-port", "8008"],
         create=AgingCluster.create_with_tls,

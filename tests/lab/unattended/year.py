@@ -11,7 +11,7 @@ from tests.lab.harness.clusters.booted import BootedCluster
 from tests.lab.harness.clusters.installed import InstalledCluster
 from tests.lab.harness.hosts import neighbors
 from tests.lab.harness.hosts.monitor import LISTEN_ADDRESS, LISTEN_PORT
-from tests.lab.harness.hosts.powered import PoweredMonitor, PoweredServer
+from tests.lab.harness.hosts.powered import DebianServer, PoweredMonitor, PoweredServer
 from tests.support.certificates import issue, written
 
 ETC = "/etc/postgresql/15/main"
@@ -38,6 +38,12 @@ class TlsMonitor(PoweredMonitor):
 
     def fetch(self, path: str) -> tuple[int, str]:
         return super().fetch(f"https:{path}" if self.has_tls else path)
+
+
+class PredictableServer(DebianServer):
+    """A host whose free space depends only on its files, so that the last rebuild always fits."""
+
+    data_disk_preallocates = False
 
 
 class AgingCluster(InstalledCluster):

@@ -54,9 +54,17 @@ def unmount(place: Path) -> None:
 class Disk:
     """A new file system that is mounted at `place`, with its image next to that directory."""
 
-    def __init__(self, place: Path, file_system: str, image: Path | None = None) -> None:
-        """Create an empty file system, or a copy of `image`."""
+    def __init__(
+        self, place: Path, file_system: str, image: Path | None = None, *, preallocates: bool = True
+    ) -> None:
+        """Create an empty file system, or a copy of `image`.
+
+        Unless `preallocates` is false, XFS reserves up to a growing file's size again behind it.
+        """
         self.place, self.file_system = place, file_system
+        self._options = f"loop,discard,{MOUNT_OPTIONS[file_system]}"
+        if file_system == "xfs" and not preallocates:
+            self._options += ",allocsize=1m"
         self._image = place.with_suffix(".img")
         self._is_frozen = self._has_failed = False
         place.mkdir()
@@ -71,8 +79,7 @@ class Disk:
 
     def _mount(self) -> None:
         """Mount the image on a loop device that the kernel frees after the last unmount."""
-        options = f"loop,discard,{MOUNT_OPTIONS[self.file_system]}"
-        run(["mount", "-t", self.file_system, "-o", options, self._image, self.place])
+        run(["mount", "-t", self.file_system, "-o", self._options, self._image, self.place])
         number = self.place.stat().st_dev
         self.device = f"{os.major(number)}:{os.minor(number)}"
 

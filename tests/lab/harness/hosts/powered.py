@@ -99,6 +99,7 @@ class PoweredHost(BootedHost):
     container_options: tuple[str, ...] = ()
     file_system = ""
     """Either xfs or ext4. By default, pg2 has ext4 and the others XFS, which loses more."""
+    data_disk_preallocates = True
     data_image: Path | None = None
     """The initial contents of the data disk, from `Disk.save`."""
     _network: Network | None = None
@@ -112,7 +113,12 @@ class PoweredHost(BootedHost):
         require_loop_devices()
         file_system = self.file_system or ("ext4" if self.name == "pg2" else "xfs")
         self.system_disk = Disk(self._place / "system", file_system)
-        self.data_disk = Disk(self._place / "data", file_system, self.data_image)
+        self.data_disk = Disk(
+            self._place / "data",
+            file_system,
+            self.data_image,
+            preallocates=self.data_disk_preallocates,
+        )
         self.disks = (self.system_disk, self.data_disk)
         self._on_disk: dict[Path, Path] = {}
         self.layers = {"": self.system_disk.place / "upper"}
