@@ -41,7 +41,7 @@ class TlsMonitor(PoweredMonitor):
 
 
 class PredictableServer(DebianServer):
-    """A host whose free space depends only on its files, so that the last rebuild always fits."""
+    """A host whose free space does not vary with XFS's speculative preallocation."""
 
     data_disk_preallocates = False
 

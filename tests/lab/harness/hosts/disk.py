@@ -59,7 +59,7 @@ class Disk:
     ) -> None:
         """Create an empty file system, or a copy of `image`.
 
-        Unless `preallocates` is false, XFS reserves up to a growing file's size again behind it.
+        `preallocates` leaves XFS's speculative preallocation on, which can double a growing file.
         """
         self.place, self.file_system = place, file_system
         self._options = f"loop,discard,{MOUNT_OPTIONS[file_system]}"
