@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import hashlib
 import io
-import os
 import shutil
 import subprocess
 import zlib
@@ -114,7 +113,7 @@ class KeeperReader:
             begin = stop
 
     @contextlib.contextmanager
-    def _open_piece(self, begin: int, until: int) -> Iterator[io.FileIO]:
+    def _open_piece(self, begin: int, until: int) -> Iterator[io.FileIO | io.BytesIO]:
         """Open a file that holds exactly this range, which lies within one segment."""
         path, length = self._directory / self._layout.file_name(begin), until - begin
         is_whole = length == self._layout.segment_bytes and until <= self._end.end.bytes
@@ -122,11 +121,8 @@ class KeeperReader:
             with io.FileIO(path) as file:
                 yield file
             return
-        with io.FileIO(os.memfd_create("wal"), "r+") as file:
-            for position in range(begin, until, READ_BYTES):
-                file.write(self._read(position, min(until, position + READ_BYTES)))
-            file.seek(0)
-            yield file
+        # A temporary file would need disk space, and some builds of Python lack os.memfd_create.
+        yield io.BytesIO(self._read(begin, until))
 
     def _read(self, begin: int, until: int) -> bytes:
         """Return the WAL in a range, with zeros after the last complete record."""
@@ -140,14 +136,18 @@ class KeeperReader:
         return data.ljust(until - begin, b"\0")
 
 
-def _output(command: tuple[str, ...], file: io.FileIO) -> Iterator[bytes]:
+def _output(command: tuple[str, ...], file: io.FileIO | io.BytesIO) -> Iterator[bytes]:
     """Yield the output of a program that reads the whole file."""
     file.seek(0)
+    stdin = file if isinstance(file, io.FileIO) else subprocess.PIPE
     with subprocess.Popen(  # noqa: S603 - a constant command
-        command, stdin=file, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+        command, stdin=stdin, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
     ) as process:
         assert process.stdout is not None
-        while block := process.stdout.read(BLOCK):
+        output = process.stdout
+        if process.stdin:
+            output = io.BytesIO(process.communicate(file.read())[0])
+        while block := output.read(BLOCK):
             yield block
     if process.returncode:
         raise OSError(f"{command[0]} failed with status {process.returncode}")
