@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -172,6 +171,6 @@ def _index_in_original(index: int, original: str, repaired: str) -> int:
     *earlier, start_of_line = repaired[:index].split("\n")
     lines = original.split("\n")
     line, repaired_line = lines[len(earlier)], repaired.split("\n")[len(earlier)]
-    is_shifted = len(start_of_line) > len(os.path.commonprefix([line, repaired_line]))  # noqa: RUF071
+    is_shifted = not line.startswith(start_of_line)
     added = len(repaired_line) - len(line) if is_shifted else 0
     return sum(len(each) + 1 for each in lines[: len(earlier)]) + len(start_of_line) - added
