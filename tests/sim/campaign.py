@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import gc
+import multiprocessing
 import os
 import random
 import re
@@ -144,7 +145,8 @@ def run(names: list[str], workers: int, worlds: list[str], seconds: float) -> Fi
     unfreeze_dataclasses()
     # Imported objects are permanent, so the garbage collector can skip them.
     gc.freeze()
-    with ProcessPoolExecutor(workers) as pool:
+    # Only forked workers inherit both changes, and Python does not fork by default.
+    with ProcessPoolExecutor(workers, multiprocessing.get_context("fork")) as pool:
         explored = [pool.submit(explore_scenario, world) for world in worlds]
         waiting = batches(names)
         under_way: deque[Future[Figures]] = deque()

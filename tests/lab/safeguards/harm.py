@@ -10,7 +10,6 @@ import contextlib
 import enum
 import os
 import random
-import select
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -260,9 +259,8 @@ def assert_harmless(cluster: QuickCluster, case: Case) -> None:
 
     def hold(seconds: float, phase: str) -> None:
         began = time.monotonic()
-        # The descriptor becomes readable when the process ends.
-        with contextlib.suppress(ProcessLookupError), os.fdopen(os.pidfd_open(pid)) as process:
-            select.select([process], [], [], seconds)
+        while time.monotonic() - began < seconds and Path(f"/proc/{pid}").exists():
+            time.sleep(0.1)
         elapsed_s = time.monotonic() - began
         assert postmaster_pid(cluster.pg1) == pid, f"stopped {elapsed_s:.1f} s {phase}: {case}"
 
