@@ -12,7 +12,7 @@
 %global private /usr/lib/failoverd
 # The default python3 of RHEL 8 and 9 is too old, and RHEL 10 has no python3.11.
 %global select_python \
-for version in 3.11 3.12 3.13 3.14; do \
+for version in 3.11 3.12 3.13 3.14 3.15; do \
 	if [ -x "/usr/bin/python$version" ]; then \
 		ln -sf "/usr/bin/python$version" %{private}/bin/python \
 		break \
@@ -27,7 +27,7 @@ Summary: Automatic failover for PostgreSQL streaming replication
 License: Apache-2.0
 # The bundled libraries are private: they must not satisfy other packages' dependencies.
 AutoReqProv: no
-Requires: (python3.11 or python3.12 or python3.13 or python3.14)
+Requires: (python3.11 or python3.12 or python3.13 or python3.14 or python3.15)
 Requires: glibc >= 2.28
 Requires: libgcc, libstdc++
 Requires: systemd >= 239
@@ -64,7 +64,7 @@ install -d -m 750 -o root -g failoverd /etc/failoverd
 install -d -m 700 -o failoverd -g failoverd /var/lib/failoverd
 [ "$1" = 1 ] || echo "To update the scripts on the database hosts, run: failoverd setup"
 
-%triggerpostun -- python3.11, python3.12, python3.13, python3.14
+%triggerpostun -- python3.11, python3.12, python3.13, python3.14, python3.15
 %{select_python}
 
 %posttrans

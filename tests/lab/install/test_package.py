@@ -217,6 +217,16 @@ def test_bundled_extensions_need_only_libraries_of_rhel_8(tree):
     assert set(re.findall(r"NEEDED +(lib[^.]+)", headers)) <= {*of_glibc, "libgcc_s", "libstdc++"}
 
 
+@pytest.mark.parametrize("python", [sys.executable, "/usr/bin/python3"], ids=["tests", "system"])
+def test_bundled_extensions_load_in_this_python(tree, python):
+    program = (
+        "import sys; version = '%d.%d' % sys.version_info[:2];"
+        "sys.path.append(f'{sys.argv[1]}/usr/lib/failoverd/lib/python{version}/site-packages');"
+        "import aiohttp, asyncpg, asyncssh, pydantic_core; print(asyncpg.__file__)"
+    )
+    assert output_of(python, "-I", "-S", "-B", "-c", program, tree).startswith(str(tree))
+
+
 def test_build_without_rpmbuild_makes_the_debian_package_and_says_so(tmp_path):
     for program in Path("/usr/bin").iterdir():
         if not program.name.startswith("rpm"):
