@@ -1,7 +1,7 @@
 """Read the output of an SSH session with bounded memory, however slowly it is consumed.
 
-asyncssh reopens a session's whole receive window whenever it passes on a packet, even if most of
-the previous window is still in its queue. A caller that reads small blocks more slowly than the
+asyncssh 2.24 reopens a session's whole receive window whenever it passes on a packet, even if most
+of the previous window is still in its queue. A caller that reads small blocks more slowly than the
 host sends them therefore never slows the host down, and the queue grows without limit. Source:
 asyncssh/channel.py (_accept_data, _deliver_data).
 

@@ -339,7 +339,9 @@ class SshHost(Host):
                         raise asyncssh.ConnectionLost("the connection was closed") from error
                     except asyncssh.ChannelOpenError:
                         if line.calls > 1:
-                            self._max_calls = min(self._max_calls, line.calls - 1)
+                            # The same error ends the requests on a connection that was lost.
+                            if not line.connection.is_closed():
+                                self._max_calls = min(self._max_calls, line.calls - 1)
                         elif line.served:
                             line.dropped = True  # sshd still counts an earlier session
                         else:

@@ -339,6 +339,28 @@ async def test_wrong_host_key_is_rejected(sshd, keys, connect):
     assert answer.code == "host_key"
 
 
+@needs_sshd
+async def test_host_certificate_signed_with_sha1_is_rejected_but_not_as_a_changed_key(
+    keys, connect
+):
+    authority, certificate = asyncssh.generate_private_key("ssh-rsa"), keys.directory / "cert.pub"
+    key = asyncssh.read_public_key(keys.of_host.with_suffix(".pub"))
+    authority.generate_host_certificate(key, "pg1", sig_alg="ssh-rsa").write_certificate(
+        certificate
+    )
+    sshd = start_sshd(keys, f"HostCertificate {certificate}")
+    try:
+        address = keys.address(sshd.port)
+        trusted = authority.export_public_key().decode()
+        (keys.directory / "known_hosts").write_text(f"@cert-authority * {trusted}")
+        answer = await connect(address).call("reach", REACH, timeout_s=10)
+    finally:
+        stop_sshd(sshd)
+    assert answer.outcome is Outcome.MISCONFIGURED
+    assert "SHA-1" in answer.run.output
+    assert not answer.code
+
+
 def by_lost_name(names, keys, port, known_key):
     """Return the address of a node whose name is gone. Its IP address has an entry too."""
     address = keys.address(port)
@@ -538,6 +560,28 @@ async def test_low_max_sessions_is_handled_with_more_connections(keys, connect, 
         await asyncio.wait([hangs])
     finally:
         stop_sshd(sshd)
+
+
+@needs_sshd
+async def test_connection_lost_while_sessions_open_is_not_taken_for_max_sessions(
+    sshd, keys, connect, monkeypatch
+):
+    create, opening = asyncssh.SSHClientConnection.create_process, []
+
+    async def lose_at_second(connection, *arguments, **options):
+        opening.append(connection)
+        if len(opening) == 2:
+            asyncio.get_running_loop().call_soon(connection.abort)
+        return await create(connection, *arguments, **options)
+
+    monkeypatch.setattr(asyncssh.SSHClientConnection, "create_process", lose_at_second)
+    host = connect(keys.address(sshd.port))
+    for calls in (2, 4):
+        answers = await asyncio.gather(
+            *(host.call("reach", REACH, timeout_s=20) for _ in range(calls))
+        )
+    assert {answer.outcome for answer in answers} == {Outcome.OK}
+    assert len(set(opening[-4:])) == 1
 
 
 BANNERS = {
