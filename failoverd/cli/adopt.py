@@ -33,4 +33,5 @@ def adopt(obj: Context, node: str) -> None:
     if after["nodes"][node]["role"] == "primary":
         click.echo(f"{node} is now the primary.")
     else:
-        click.echo(f"{node} is adopted, but is not running as the primary yet. {result(after)}")
+        verdict = result(after, has_followed=False)
+        click.echo(f"{node} is adopted, but is not running as the primary yet. {verdict}")

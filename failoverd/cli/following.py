@@ -166,20 +166,21 @@ def over_since(accepted_at: float) -> Callable[[Status], bool]:
     return over
 
 
-def result(after: Status) -> str:
+def result(after: Status, *, has_followed: bool = True) -> str:
     """Return the last failover's outage and data loss, and then the cluster's verdict.
 
     While a failover is blocked, the details explain the verdict, so they follow it.
     """
-    verdict, details = verdict_text(after), after.get("details", ())
+    verdict, details = verdict_text(after, has_followed=has_followed), after.get("details", ())
     return "\n".join([verdict, *details] if after.get("blocked") else [*details, verdict])
 
 
-def verdict_text(status: Status) -> str:
+def verdict_text(status: Status, *, has_followed: bool = False) -> str:
     """Return the verdict, followed by the steps if it asks for the operator.
 
-    The steps of a blocked failover are left out, because `follow` prints them.
+    `follow` prints the steps of a blocked failover, so they are not repeated after it.
     """
     headline = (status.get("headline") or [status["sentence"]])[0]
-    needs_steps = status.get("verdict", {}).get("needs_operator") and not status["blocked"]
+    needs_operator = status.get("verdict", {}).get("needs_operator")
+    needs_steps = needs_operator and not (has_followed and status["blocked"])
     return "\n".join([headline, *(to_do_lines(status) if needs_steps else ())])

@@ -75,4 +75,4 @@ def resume(obj: Context) -> None:
         fail(f"{after['paused_by']} has paused failoverd again.")
     click.echo("Resumed.")
     if after["diagnosis"] not in SERVES or after["commits_hang"]:
-        click.echo(result(after))
+        click.echo(result(after, has_followed=False))

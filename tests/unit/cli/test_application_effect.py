@@ -81,6 +81,9 @@ def test_result_names_the_steps_if_the_verdict_needs_the_operator(needs_operator
     }
     steps = ["1. Copy pg1 again: failoverd rejoin pg1"] if needs_operator else []
     assert result(status).splitlines() == ["verdict", *steps]
+    blocked = {**status, "blocked": {"reason": "no standby"}}
+    assert result(blocked, has_followed=False).splitlines() == ["verdict", *steps]
+    assert result(blocked) == "verdict"
 
 
 @pytest.mark.usefixtures("pair")
