@@ -10,6 +10,19 @@ import stat
 from pathlib import Path
 
 
+def exists(path: Path) -> bool:
+    """Return whether the path exists, and raise if that is unknown.
+
+    Since Python 3.14, `Path.exists` takes a refused access or a disk error for a missing file,
+    which the caller might then replace.
+    """
+    try:
+        path.stat()
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    return True
+
+
 def write_file(file: Path, content: str | bytes, *, like: os.stat_result | None = None) -> None:
     """Replace the file atomically and durably. It gets mode 0600, or the owner and mode `like`."""
     draft = file.with_name(f"{file.name}.new")

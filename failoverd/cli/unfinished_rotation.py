@@ -12,6 +12,7 @@ from pathlib import Path
 from failoverd.config.accepted_secrets import accepted_file, replaced_secrets
 from failoverd.config.files import SecretMissing, first_line
 from failoverd.config.models import Configuration
+from failoverd.durable_file import exists
 from failoverd.observability.documents import CheckResult
 from failoverd.text import listed
 
@@ -38,7 +39,7 @@ def rotation_warnings(file: Path, configuration: Configuration, name: str) -> li
         CheckResult(
             check="secrets", node=None, verdict="warn", fix=fix(names), note=False,
             in_verdict=False,
-            sentence=f"{path} has been {'replaced' if path.exists() else 'removed'}, but the"
+            sentence=f"{path} has been {'replaced' if exists(path) else 'removed'}, but the"
             f" earlier secret is still in use for {listed(names)}",
         )
         for path, names in places.items()

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from failoverd.demo.postgres import Binaries, PostgresFailed, run
+from failoverd.durable_file import exists
 
 if TYPE_CHECKING:
     import rattler
@@ -87,9 +88,9 @@ def of_conda_forge(tell: Callable[[str], None] = print) -> Binaries:
     place = cache_directory() / f"postgresql-{pinned}"
     complete_marker = place / "whole"
     try:
-        if not complete_marker.exists():
+        if not exists(complete_marker):
             with alone_in(place.parent):
-                if not complete_marker.exists():
+                if not exists(complete_marker):
                     tell(f"Fetching PostgreSQL from conda-forge, once (45 MB), into {place}")
                     shutil.rmtree(place, ignore_errors=True)
                     asyncio.run(fetch(place))

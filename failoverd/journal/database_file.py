@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from failoverd.durable_file import put_in_place
+from failoverd.durable_file import exists, put_in_place
 from failoverd.journal.errors import JournalFailed, corrupt, is_corrupt
 from failoverd.journal.queries import History, ends_of_incident, latest_epochs
 from failoverd.journal.schema import (
@@ -141,7 +141,7 @@ def _open(path: Path, mode: str = "rw") -> sqlite3.Connection:
 def _migrate(path: Path, options: str) -> None:
     # Read-only leaves SQLite's log untouched, but cannot roll back an interrupted transaction. The
     # file is outside WAL mode while it is being created or migrated.
-    needs_rollback = path.with_name(f"{path.name}-journal").exists()
+    needs_rollback = exists(path.with_name(f"{path.name}-journal"))
     with contextlib.ExitStack() as cleanup:
         mode = "rw" if needs_rollback else "ro"
         db = cleanup.enter_context(contextlib.closing(_open(path, mode + options)))
@@ -250,7 +250,7 @@ def replace_file(
                 _copy_incidents(db, [row.cluster for row in machines])
             db.execute("DELETE FROM sqlite_sequence")
             db.execute("INSERT INTO sqlite_sequence VALUES ('records', ?)", (last,))
-    if path.with_name(f"{path.name}-wal").exists():
+    if exists(path.with_name(f"{path.name}-wal")):
         raise JournalFailed(f"{path} is open in another program, or its disk is failing")
     aside = _next_name(path, why)
     os.link(path, aside)

@@ -9,7 +9,7 @@ import secrets
 import time
 from pathlib import Path
 
-from failoverd.durable_file import create_directory, write_file
+from failoverd.durable_file import create_directory, exists, write_file
 from failoverd.journal.errors import JournalFailed, StateDirectoryInUse
 
 
@@ -42,7 +42,7 @@ def identity_in(directory: Path) -> str:
     """Return the daemon's random identity, creating it on the first start."""
     file = directory / "identity"
     try:
-        if file.exists():
+        if exists(file):
             return file.read_text(encoding="ascii").strip()
         identity = secrets.token_hex(8)
         write_file(file, f"{identity}\n")

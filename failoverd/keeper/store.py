@@ -23,7 +23,7 @@ from pathlib import Path
 from failoverd import clock
 from failoverd.core.facts.keeper import AT_MAX_SIZE, KEEPER_PREFIX, KeptWal
 from failoverd.core.facts.values import Lsn, SystemIdentifier, Timeline
-from failoverd.durable_file import sync_path, write_file
+from failoverd.durable_file import exists, sync_path, write_file
 from failoverd.keeper.directory import NEW_SEGMENT, ZEROS, StoreError, WalDirectory
 from failoverd.keeper.wal_format import WalLayout, WalTail, find_tail
 from failoverd.text import size
@@ -159,7 +159,7 @@ class Store:
                 raise StoreError(f"{name} was removed or truncated")
         if read_identity(path) != self._identity:
             raise StoreError(f"the file {IDENTITY} was removed or damaged")
-        is_in_place = os.fstat(self._position).st_nlink and (path / POSITION).exists()
+        is_in_place = os.fstat(self._position).st_nlink and exists(path / POSITION)
         if not is_in_place or self._read_position() != self._noted:
             raise StoreError(f"the file {POSITION} was removed or damaged")
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from failoverd.core.leadership import Term
 from failoverd.daemon.leadership.etcd_records import TermRecord
-from failoverd.durable_file import write_file
+from failoverd.durable_file import exists, write_file
 from failoverd.journal.errors import JournalFailed
 
 
@@ -41,7 +41,7 @@ class Terms:
 
     def _read(self) -> dict[str, tuple[str, int]]:
         try:
-            if not self._file.exists():
+            if not exists(self._file):
                 return {}
             terms = json.loads(self._file.read_text(encoding="ascii"))
             return {str(name): (str(group), int(term)) for name, (group, term) in terms.items()}

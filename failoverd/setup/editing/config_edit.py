@@ -14,6 +14,7 @@ import yaml
 from failoverd.config.document import ConfigurationErrors, Place, read
 from failoverd.config.load import load
 from failoverd.config.models import Cluster, Configuration
+from failoverd.durable_file import exists
 from failoverd.setup.editing.missing_lines import CONFIG
 from failoverd.setup.editing.templates import NO_TEMPLATES, Templates
 from failoverd.setup.editing.yaml_edit import flow, with_additions, with_value, without
@@ -91,7 +92,7 @@ def read_configuration(file: Path, wanted: str | None) -> ConfigEdit:
     Raises SetupError if the file is missing or invalid, or if the selection is ambiguous.
     """
     try:
-        text = file.read_bytes().decode(errors="replace") if file.exists() else None
+        text = file.read_bytes().decode(errors="replace") if exists(file) else None
     except OSError as error:
         raise SetupError(f"cannot read {file}: {error.strerror}. Run this as root.") from None
     if text is None:

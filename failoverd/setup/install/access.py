@@ -9,6 +9,7 @@ from pathlib import Path
 from failoverd.config.accepted_secrets import accepted_file
 from failoverd.config.models import Cluster
 from failoverd.config.policy import USUAL_PASSWORD_FILE
+from failoverd.durable_file import exists
 from failoverd.setup.editing.config_edit import load_text
 from failoverd.setup.execution.installed import Installed, installed_on, live_daemons
 from failoverd.setup.health import health_responder
@@ -93,7 +94,7 @@ def _roles_to_change(
     roles = unknown_passwords(primary, passwords) if is_own else []
     refuse_foreign_roles(daemon, primary, {r: p for r, p in passwords.items() if r not in roles})
     has_responder = primary.host.health_address and options.start_gate is not False
-    is_needed = options.health_file.exists() or (roles and not daemon.is_running)
+    is_needed = exists(options.health_file) or (roles and not daemon.is_running)
     if is_own and (answers.has_balancer or (has_responder and is_needed)):
         password = read_password(daemon.local, options.health_file)
         roles += unknown_passwords(primary, {health_responder.ACCOUNT: password})

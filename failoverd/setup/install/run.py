@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from failoverd.durable_file import exists
 from failoverd.setup.editing.config_edit import ConfigEdit, read_configuration
 from failoverd.setup.execution.session import DaemonLink
 from failoverd.setup.hosts.shell import Shell, this_machine
@@ -50,7 +51,7 @@ def begin_run(options: Options, dialogue: Dialogue, daemon: DaemonLink) -> Run:
     Raises SetupError if a file is invalid or the selection is ambiguous.
     """
     file, existing = options.file, None
-    if file.exists():
+    if exists(file):
         existing = read_configuration(file, options.cluster)
         existing.templates.require(options.templated)
     imported = [read_other(path.read_text(errors="replace"), str(path)) for path in options.before]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from failoverd.durable_file import exists
 from failoverd.setup.editing.missing_lines import CONFIG
 from failoverd.setup.health import balancer, health_responder
 from failoverd.setup.hosts.findings import Member
@@ -37,7 +38,7 @@ def choose_safeguards(
     options, cluster = run.options, with_found(draft.cluster, servers)
     servers = with_recorded_safeguards(replacement.without_passwords(servers), run.record)
     if servers[0].host.health_address and (
-        health_responder.ACCOUNT in replacement.roles or options.health_file.exists()
+        health_responder.ACCOUNT in replacement.roles or exists(options.health_file)
     ):
         answers = replace(answers, has_balancer=True)
     if not _should_gate(options, run.dialogue, answers, draft, servers):
