@@ -333,7 +333,7 @@ class SshHost(Host):
                             shlex.join(words), encoding=None, stderr=errors
                         )
                     except AttributeError as error:
-                        # asyncssh raises this if the connection closes just as the command starts.
+                        # asyncssh 2.24 raises this if the connection closes as the command starts.
                         if error.name != "session_started":
                             raise
                         raise asyncssh.ConnectionLost("the connection was closed") from error

@@ -21,9 +21,6 @@ SAMPLE = FOUND[:: max(1, len(FOUND) // 8)]
 """A sample, spread over the catalog, of the defects that the simulator detects."""
 LIMIT_S = 240.0
 
-# The other threads belong to pytest, and a forked finder does not use them.
-pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
-
 
 def test_catalog_is_large_and_has_unique_names():
     assert len(MUTATIONS) >= 40

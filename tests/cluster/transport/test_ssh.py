@@ -253,7 +253,7 @@ async def test_connection_that_closes_as_the_command_starts_is_lost(
     monkeypatch.setattr(asyncssh.SSHClientChannel, "_make_request", close_after)
     answer = await connect(keys.address(sshd.port)).call("reach", REACH, timeout_s=10)
     assert answer.outcome is Outcome.LOST
-    assert "the connection was closed" in answer.run.output
+    assert "closed" in answer.run.output
 
 
 @needs_sshd

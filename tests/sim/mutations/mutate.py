@@ -14,6 +14,7 @@ import os
 import re
 import signal
 import sys
+import warnings
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
@@ -53,7 +54,9 @@ class TooLong(BaseException):
 def forked(work: Callable[[], object], limit_s: float) -> object:
     """Run `work` in a forked process, which discards its imports, and return its result."""
     reading, writing = os.pipe()
-    child = os.fork()
+    # Any other thread belongs to pytest, and the child does not use it.
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        child = os.fork()
     if child == 0:
         os.close(reading)
         answer: object = None
