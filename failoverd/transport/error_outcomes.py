@@ -243,10 +243,6 @@ def ssh_outcome(error: BaseException) -> Failure:
     match error:
         case NoAddressError():
             return Failure(Outcome.HOST_UNREACHABLE, str(error), NO_ADDRESS)
-        case asyncssh.HostKeyNotVerifiable() if "CA signature algorithm" in error.reason:
-            # The key has not changed, and accepting it would not help.
-            words = "the host's certificate is signed with an obsolete algorithm, such as SHA-1"
-            return Failure(Outcome.MISCONFIGURED, words)
         case asyncssh.HostKeyNotVerifiable():
             words = f"host key not verifiable: {_message(error)}"
             code = NO_HOST_KEY if isinstance(error, UnknownHostError) else HOST_KEY

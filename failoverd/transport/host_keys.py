@@ -4,30 +4,80 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
 import asyncssh
+from asyncssh.public_key import CERT_TYPE_HOST, SSHOpenSSHCertificate
 
 from failoverd.durable_file import write_file
 from failoverd.resolver import RESOLVER
 from failoverd.transport.error_outcomes import ssh_outcome
 
+HOST_KEY_ALGORITHMS = "+ssh-rsa,ssh-rsa-cert-v01@openssh.com"
+SIGNATURE_ALGORITHMS = "+ssh-rsa"
+"""asyncssh's defaults, and SHA-1 as the last choice.
+
+The operator's known hosts file decides what is trusted. If an upgrade refused more, it could end
+the fencing of every node at once.
+"""
+
+_validate_strictly = SSHOpenSSHCertificate.validate
+
+
+def _validate_certificate(
+    self: SSHOpenSSHCertificate, cert_type: int, principal: str | None
+) -> None:
+    """Validate a certificate. A host certificate without principals is valid for any host.
+
+    `ssh-keygen -h` makes such a certificate by default, and OpenSSH 9 accepts it. asyncssh has no
+    option for that.
+    """
+    if cert_type == CERT_TYPE_HOST and not self.principals:
+        self.principals = ["*"]
+    _validate_strictly(self, cert_type, principal)
+
+
+SSHOpenSSHCertificate.validate = _validate_certificate  # type: ignore[method-assign]
+
 
 class _KnownHosts(asyncssh.SSHKnownHosts):
-    """Records whether a login found any entry, by the host's name or by its IP address."""
+    """The entries for one login. Records whether any matched the host's name or IP address."""
 
     has_matched = False
     address = ""
     """The IP address that the login has reached."""
+    _has_key_and_authority = False
+    _uses_authorities = True
 
     def match(self, host: str, addr: str, port: int | None) -> Any:
         self.address, entries = addr, super().match(host, addr, port)
         # An entry for a last known address may be that of the machine which has it now.
         if RESOLVER.problem(host) and any(by_name := super().match(host, "", port)):
             entries = by_name
-        self.has_matched = any(entries)
-        return entries
+        keys, authorities, *others = entries
+        self.has_matched, self._has_key_and_authority = any(entries), bool(keys and authorities)
+        return keys, authorities if self._uses_authorities else [], *others
+
+    async def verify_during(
+        self, log_in: Callable[[], Awaitable[asyncssh.SSHClientConnection]]
+    ) -> asyncssh.SSHClientConnection:
+        """Run a login that uses these entries. Raises HostKeyNotVerifiable for an untrusted host.
+
+        As in OpenSSH, a key that is listed is trusted even if its certificate is not.
+        """
+        try:
+            return await log_in()
+        except asyncssh.KeyExchangeFailed as error:
+            if self.has_matched and "host key" in error.reason:
+                raise asyncssh.HostKeyNotVerifiable("The host key has another type") from error
+            raise
+        except asyncssh.HostKeyNotVerifiable:
+            if not (self._has_key_and_authority and self._uses_authorities):
+                raise
+        self._uses_authorities = False
+        return await self.verify_during(log_in)
 
 
 def load_known_hosts(file: Path) -> _KnownHosts:
@@ -51,7 +101,9 @@ async def read_host_key(host: str, port: int) -> HostKey:
     """Fetch a host's key without verifying it. Raises ValueError with the reason on failure."""
     try:
         async with asyncio.timeout(KEY_WITHIN_S):
-            key = await asyncssh.get_server_host_key(host, port, config=None)
+            key = await asyncssh.get_server_host_key(
+                host, port, config=None, server_host_key_algs=HOST_KEY_ALGORITHMS
+            )
     except (OSError, ValueError, asyncssh.Error) as error:
         raise ValueError(ssh_outcome(error).words) from error
     if key is None:

@@ -33,7 +33,11 @@ from failoverd.resolver import RESOLVER
 from failoverd.transport.addresses import require_address
 from failoverd.transport.error_outcomes import Failure, UnknownHostError, ssh_outcome
 from failoverd.transport.host import Host, HostAnswer, Priority
-from failoverd.transport.host_keys import load_known_hosts
+from failoverd.transport.host_keys import (
+    HOST_KEY_ALGORITHMS,
+    SIGNATURE_ALGORITHMS,
+    load_known_hosts,
+)
 from failoverd.transport.host_streams import Exchange, Reader, Writer, read_answer
 from failoverd.transport.postgres import Monotonic
 from failoverd.transport.wire import Wire
@@ -533,23 +537,28 @@ class SshHost(Host):
         async with asyncio.timeout_at(deadline):
             known_hosts = await asyncio.to_thread(load_known_hosts, ssh.host_keys)
             client = _Client(ssh.key, ssh_login(host, ssh))
+            log_in = partial(
+                asyncssh.connect,
+                host,
+                ssh.port,
+                username=ssh.user,
+                client_keys=[client.first_key()],
+                client_factory=lambda: client,
+                # Always pass known hosts: with None, asyncssh would not verify the host key.
+                known_hosts=known_hosts,
+                utf8_decode_errors="replace",  # a banner may be in any encoding
+                config=None,
+                agent_path=None,
+                preferred_auth="publickey",
+                encryption_algs=CIPHERS,
+                server_host_key_algs=HOST_KEY_ALGORITHMS,
+                signature_algs=SIGNATURE_ALGORITHMS,
+                ca_signature_algs=SIGNATURE_ALGORITHMS,
+                connect_timeout=ssh.connect_timeout,
+                login_timeout=ssh.connect_timeout,
+            )
             try:
-                connection = await asyncssh.connect(
-                    host,
-                    ssh.port,
-                    username=ssh.user,
-                    client_keys=[client.first_key()],
-                    client_factory=lambda: client,
-                    # Always pass known hosts: with None, asyncssh would not verify the host key.
-                    known_hosts=known_hosts,
-                    utf8_decode_errors="replace",  # a banner may be in any encoding
-                    config=None,
-                    agent_path=None,
-                    preferred_auth="publickey",
-                    encryption_algs=CIPHERS,
-                    connect_timeout=ssh.connect_timeout,
-                    login_timeout=ssh.connect_timeout,
-                )
+                connection = await known_hosts.verify_during(log_in)
             except asyncssh.HostKeyNotVerifiable as error:
                 if not known_hosts.has_matched:
                     raise UnknownHostError(f"{ssh.host_keys} has no entry for {host}") from error

@@ -28,6 +28,7 @@ from failoverd.transport import ssh
 from failoverd.transport.addresses import ResolvingLoop
 from failoverd.transport.budget import Lane
 from failoverd.transport.host import Priority
+from failoverd.transport.host_keys import read_host_key, replace_host_key
 from failoverd.transport.host_streams import read_stream
 from failoverd.transport.ssh import SshAddress, SshHost
 from tests.cluster.harness import servers
@@ -339,26 +340,106 @@ async def test_wrong_host_key_is_rejected(sshd, keys, connect):
     assert answer.code == "host_key"
 
 
-@needs_sshd
-async def test_host_certificate_signed_with_sha1_is_rejected_but_not_as_a_changed_key(
-    keys, connect
-):
-    authority, certificate = asyncssh.generate_private_key("ssh-rsa"), keys.directory / "cert.pub"
-    key = asyncssh.read_public_key(keys.of_host.with_suffix(".pub"))
-    authority.generate_host_certificate(key, "pg1", sig_alg="ssh-rsa").write_certificate(
-        certificate
+AUTHORITY = 'echo "@cert-authority * $(cat ca.pub)" >>known_hosts'
+OWN_KEY = 'echo "[127.0.0.1]:$PORT $(cat host_key.pub)" >>known_hosts'
+OTHER_KEY = 'echo "[127.0.0.1]:$PORT $(cat client_key.pub)" >>known_hosts'
+EXPIRED = "-n 127.0.0.1 -V -2d:-1d"
+
+
+@contextlib.contextmanager
+def host_with(keys, known_hosts, *, signing=None, key_type="ed25519", config=""):
+    """Yield the address of an sshd whose keys and certificate OpenSSH's own tools have made."""
+
+    def run(script, **variables):
+        environment = os.environ | variables
+        subprocess.run(["sh", "-ec", script], cwd=keys.directory, env=environment, check=True)
+
+    run(
+        "rm -f host_key* client_key*; ssh-keygen -qN '' -t rsa -b 2048 -f ca;"
+        f"for key in host_key client_key; do ssh-keygen -qN '' -t {key_type} -f $key; done;"
+        "cp client_key.pub authorized_keys"
     )
-    sshd = start_sshd(keys, f"HostCertificate {certificate}")
+    if signing is not None:
+        run(f"ssh-keygen -qs ca -I pg1 -h {signing} host_key.pub")
+        config += f"\nHostCertificate {keys.of_host}-cert.pub"
+    sshd = start_sshd(keys, config)
     try:
         address = keys.address(sshd.port)
-        trusted = authority.export_public_key().decode()
-        (keys.directory / "known_hosts").write_text(f"@cert-authority * {trusted}")
-        answer = await connect(address).call("reach", REACH, timeout_s=10)
+        run(f": >known_hosts; {known_hosts}", PORT=str(sshd.port))
+        yield address
     finally:
         stop_sshd(sshd)
-    assert answer.outcome is Outcome.MISCONFIGURED
-    assert "SHA-1" in answer.run.output
-    assert not answer.code
+
+
+TRUSTED_HOSTS = {
+    "certificate": (AUTHORITY, {"signing": "-n 127.0.0.1"}),
+    "certificate-without-principals": (AUTHORITY, {"signing": ""}),
+    "certificate-signed-with-sha1": (AUTHORITY, {"signing": "-n 127.0.0.1 -t ssh-rsa"}),
+    "certificate-beside-an-old-key": (f"{AUTHORITY}; {OTHER_KEY}", {"signing": "-n 127.0.0.1"}),
+    "key-with-an-expired-certificate": (f"{AUTHORITY}; {OWN_KEY}", {"signing": EXPIRED}),
+    "only-sha1": (OWN_KEY, {"key_type": "rsa -b 2048", "config": "HostKeyAlgorithms ssh-rsa"}),
+}
+
+
+@needs_sshd
+@pytest.mark.parametrize(("known_hosts", "host"), TRUSTED_HOSTS.values(), ids=TRUSTED_HOSTS)
+async def test_host_that_known_hosts_trusts_is_reached(keys, connect, known_hosts, host):
+    with host_with(keys, known_hosts, **host) as address:
+        answer = await connect(address).call("reach", REACH, timeout_s=10)
+    assert answer.outcome is Outcome.OK, answer.run.output
+
+
+UNTRUSTED_HOSTS = {
+    "expired-certificate": (AUTHORITY, EXPIRED),
+    "expired-certificate-without-principals": (AUTHORITY, "-V -2d:-1d"),
+    "certificate-of-another-host": (f"{AUTHORITY}; {OTHER_KEY}", "-n 127.0.0.2"),
+    "certificate-of-another-authority": (AUTHORITY.replace("ca.pub", "client_key.pub"), ""),
+    "key-of-another-type": (OWN_KEY.replace("host_key.pub", "ca.pub"), None),
+}
+
+
+@needs_sshd
+@pytest.mark.parametrize(("known_hosts", "signing"), UNTRUSTED_HOSTS.values(), ids=UNTRUSTED_HOSTS)
+async def test_untrusted_host_is_rejected_until_its_key_is_accepted(
+    keys, connect, known_hosts, signing
+):
+    with host_with(keys, known_hosts, signing=signing) as address:
+        before = await connect(address).call("reach", REACH, timeout_s=10)
+        key = await read_host_key(address.host, address.ssh.port)
+        replace_host_key(address.ssh.host_keys, address.host, address.ssh.port, key)
+        after = await connect(address).call("reach", REACH, timeout_s=10)
+    assert (before.outcome, before.code) == (Outcome.MISCONFIGURED, "host_key")
+    assert after.outcome is Outcome.OK, after.run.output
+
+
+@needs_sshd
+async def test_revoked_key_is_rejected_although_it_is_listed_and_certified(keys, connect):
+    revoked = 'echo "@revoked * $(cat host_key.pub)" >>known_hosts'
+    with host_with(keys, f"{AUTHORITY}; {OWN_KEY}; {revoked}", signing="") as address:
+        answer = await connect(address).call("reach", REACH, timeout_s=10)
+    assert (answer.outcome, answer.code) == (Outcome.MISCONFIGURED, "host_key")
+
+
+async def test_rsa_key_logs_in_to_a_host_that_accepts_only_sha1(keys, connect):
+    async def process(channel):
+        await channel.stdin.read()
+        channel.exit(0)
+
+    key = asyncssh.generate_private_key("ssh-rsa")
+    key.write_private_key(keys.of_client)
+    key.write_public_key(keys.of_client.with_suffix(".pub"))
+    async with await asyncssh.listen(
+        "127.0.0.1",
+        0,
+        server_host_keys=[str(keys.of_host)],
+        authorized_client_keys=str(keys.of_client.with_suffix(".pub")),
+        signature_algs=["ssh-rsa"],
+        process_factory=process,
+    ) as listener:
+        host = connect(keys.address(listener.get_port()))
+        answer = await host.call("reach", REACH, timeout_s=10)
+        await host.close()
+    assert answer.exit_status == 0, answer.run.output
 
 
 def by_lost_name(names, keys, port, known_key):
