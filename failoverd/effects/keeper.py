@@ -8,9 +8,11 @@ import hashlib
 import io
 import shutil
 import subprocess
+import threading
 import zlib
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
+from typing import IO
 
 from failoverd.core.facts.evidence import Evidence, WalEnd
 from failoverd.core.facts.keeper import KeeperState
@@ -136,6 +138,12 @@ class KeeperReader:
         return data.ljust(until - begin, b"\0")
 
 
+def _feed(pipe: IO[bytes], data: bytes) -> None:
+    """Write a program's whole input. If it ends early, its exit status reports the failure."""
+    with contextlib.suppress(OSError, ValueError), pipe:
+        pipe.write(data)
+
+
 def _output(command: tuple[str, ...], file: io.FileIO | io.BytesIO) -> Iterator[bytes]:
     """Yield the output of a program that reads the whole file."""
     file.seek(0)
@@ -144,10 +152,10 @@ def _output(command: tuple[str, ...], file: io.FileIO | io.BytesIO) -> Iterator[
         command, stdin=stdin, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
     ) as process:
         assert process.stdout is not None
-        output = process.stdout
         if process.stdin:
-            output = io.BytesIO(process.communicate(file.read())[0])
-        while block := output.read(BLOCK):
+            # communicate() writes 4 kB at a time, and waits for a busy daemon's GIL after each.
+            threading.Thread(target=_feed, args=(process.stdin, file.read()), daemon=True).start()
+        while block := process.stdout.read(BLOCK):
             yield block
     if process.returncode:
         raise OSError(f"{command[0]} failed with status {process.returncode}")
