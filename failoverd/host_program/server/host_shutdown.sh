@@ -61,7 +61,8 @@ announce_shutdown() {
 	{
 		printf '%s\n' "$SET_SESSION" "$ANNOUNCE" "$NOTE_KEEPERS_REPLY"
 		[ "$is_standby" = yes ] || { sleep 3 && printf '%s\n' "$END_SILENT_KEEPER"; } &
-		while [ -e "/proc/$$" ]; do printf '%s\n' "$FIND_HANDOVER" && sleep "$query_pause"; done
+		# systemd ignores SIGPIPE, so only the failed write shows that the session has ended.
+		while [ -e "/proc/$$" ] && printf '%s\n' "$FIND_HANDOVER"; do sleep "$query_pause"; done
 	} 2>/dev/null | run_psql exec 8 2>/dev/null | note_start_of_handover >/dev/null 2>&1 &
 	while must_delay_shutdown; do sleep "$step_pause"; done
 }

@@ -24,7 +24,11 @@ class InstalledGate:
     def spawn(self, *options: str, new_session: bool = False) -> subprocess.Popen[str]:
         words = [*self.command, *options, str(self.server.data_dir)]
         return subprocess.Popen(
-            words, stderr=subprocess.PIPE, text=True, start_new_session=new_session
+            words,
+            stderr=subprocess.PIPE,
+            text=True,
+            start_new_session=new_session,
+            restore_signals=False,  # SIGPIPE stays ignored, as it is under systemd.
         )
 
     def run(self, *options: str) -> int:

@@ -147,6 +147,32 @@ def announced(primary, gate):
             announcement.terminate()
 
 
+def has_subshell(pid):
+    """Return whether the process or a descendant has forked without running another program."""
+    try:
+        command = Path(f"/proc/{pid}/cmdline").read_bytes()
+        return any(
+            Path(f"/proc/{child}/cmdline").read_bytes() == command or has_subshell(child)
+            for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+        )
+    except OSError:
+        return True  # A process has just ended, so look again.
+
+
+async def test_announcement_stops_polling_once_its_session_has_ended(primary, standby, monkeypatch):
+    """A poll that went on would spin at a high priority, in the middle of the switchover."""
+    gate = install_gate(primary)
+    await host_client(primary).act("gate", mode="closed")
+    postgres.wait_until_streaming(primary, standby)
+    monkeypatch.setenv("FAILOVERD_GATE_CHILD", "yes")
+    lengthen_wait(gate)
+    with announced(primary, gate) as announcement:
+        assert has_subshell(announcement.pid)
+        postgres.sql(primary, f"select pg_terminate_backend(({ANNOUNCED}))")
+        wait_until(lambda: not has_subshell(announcement.pid), "the poll has ended", 10)
+        assert announcement.poll() is None
+
+
 async def repeat_while_delayed(announcement, request):
     """Send a request again and again, and return for how long the shutdown was delayed."""
     began = time.monotonic()
