@@ -95,7 +95,7 @@ def standby_problems(
         if has_own_problem(machine, node):
             continue
         if not machine.view.report(node).round:
-            yield Problem(Kind.STARTING, Level.PENDING, f"Probing {node}.", node)
+            yield Problem(Kind.STARTING, Level.PENDING, f"Probing {node}.", node, is_in_hand=True)
         elif machine.awaits_upgrade(node):
             sentence = f"{node} is not upgraded yet."
             yield Problem(Kind.NODE, Level.DEGRADED, sentence, node, needs_operator=True)

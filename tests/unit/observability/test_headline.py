@@ -11,8 +11,8 @@ from failoverd.observability.incident_summary import summary
 from failoverd.observability.node_table import node_state
 from failoverd.observability.status_document import status_document
 from failoverd.observability.status_notes import node_notes
-from tests.support.builders import PG2, host
-from tests.support.scripted_failover import Story, failover
+from tests.support.builders import PG1, PG2, host
+from tests.support.scripted_failover import Story, failover, well
 from tests.support.unattended import down_primary, healthy_cluster, standby
 
 
@@ -46,6 +46,16 @@ def test_headline_after_failover_gives_its_age_and_data_loss():
     assert "\nFailed over 3 min ago: pg1 crashed, pg2 took over" in now
     assert now.endswith("the amount of data lost is unknown.")
     assert "no standby would take over: failoverd is still probing pg1" in forecast
+
+
+def test_status_has_no_step_until_the_old_primary_has_been_probed():
+    story = failover()
+    primary = well(PG1, 9, story.at)
+    server = replace(primary.server, timeline=2)
+    story.sees(replace(primary, name=PG2, server=server, last_server=server))
+    policy = replace(story.policy, cooldown_s=0.0)
+    status = status_document("main", story.machine, story.now, policy, None)
+    assert (status["repair_steps"], status["activity"]) == ([], "Probing pg1.")
 
 
 def test_last_failover_says_that_a_load_balancer_adds_to_the_outage():
