@@ -301,3 +301,9 @@ def start_gate() -> str:
     gate = gate.replace("# @UTILITIES@\n", utilities_for(gate))
     # Without the digest, the text changes only when the gate or the watcher does.
     return gate + source_for("dead_man_watch").replace(digest(), "")
+
+
+@functools.cache
+def start_gate_sum() -> str:
+    """Return the SHA-256 of the start gate's text."""
+    return hashlib.sha256(start_gate().encode()).hexdigest()

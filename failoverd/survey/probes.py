@@ -32,7 +32,7 @@ from failoverd.core.readiness.survey import (
     Reader,
     ServerReadiness,
 )
-from failoverd.host_program.program import digest
+from failoverd.host_program.program import digest, start_gate_sum
 from failoverd.journal.database_file import DAMAGED
 from failoverd.survey.neighbors import parse_neighbors
 from failoverd.survey.own_service import runs_in_disabled_unit
@@ -120,6 +120,7 @@ def gate_status(answer: HostAnswer) -> GateStatus | None:
         state, is_attached, problem, is_current, lacks_watcher, lacks_shutdown_unit, tunnels,
         unknown_tunnels=tuple(sorted(set(answer.fields.get("unknown_tunnel", ())))),
         shutdown_unit=answer.field("shutdown_unit"),
+        is_from_other_release=answer.field("script_sum") not in ("", start_gate_sum()),
     )  # fmt: skip
 
 

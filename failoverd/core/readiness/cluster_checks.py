@@ -544,7 +544,7 @@ def not_covered(survey: Survey) -> Check | None:
             "a primary that runs but cannot commit, as on a hung disk, may need an operator",
             here(
                 f"failover: {{max_commit_stall: {USUAL_COMMIT_STALL_S}s}}",
-                "with this, a standby takes over (docs/detection.md)",
+                "with this key in that section, a standby takes over (docs/detection.md)",
             ),
         )
     if gaps:

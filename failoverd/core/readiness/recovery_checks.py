@@ -57,6 +57,12 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
             f"a shutdown would stop {listed(gate.unordered_tunnels)} before the switchover",
             here(INSTALL_GATE, "this restarts no server"),
         )
+    if gate.is_attached and gate.is_from_other_release:
+        return warns(
+            decisions.NO_GATE,
+            "the start gate and its watcher are from another release, and may lack newer fixes",
+            here(INSTALL_GATE, "this restarts no server"),
+        )
     if gate.is_attached:
         return _unknown_tunnels(node, gate) or passes(
             "the unit or script that starts PostgreSQL runs the start gate"

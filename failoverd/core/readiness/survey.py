@@ -197,6 +197,8 @@ class GateStatus:
     """The tunnel interfaces that carry SSH or replication, and belong to no known unit."""
     shutdown_unit: str = ""
     """The unit that announces a shutdown. It is reported only with `unknown_tunnels`."""
+    is_from_other_release: bool = False
+    """Whether the script that the server's unit runs is known to differ from this release's."""
 
 
 @dataclass(frozen=True, slots=True)

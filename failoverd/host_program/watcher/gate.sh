@@ -211,6 +211,8 @@ verb_gate_status() {
 		say start_gate "$GATE_STATE" attached yes current "$(! gate_knows_lease || echo yes)" \
 			lacks_watcher "$([ -z "$UNIT" ] || [ -n "$FD_start_command" ] || [ "$WATCHER_UNIT" = yes ] || echo yes)"
 		[ -z "$UNIT" ] || [ -n "$FD_start_command" ] || announces_shutdown || say lacks_shutdown_unit yes
+		# Only a unit names the script. An interrupted setup may have updated this program, but not that.
+		! script_sum=$(sha256sum 2>/dev/null <"${GATE_SCRIPT-}") || say script_sum "${script_sum%% *}"
 		finish 0 seen ""
 	fi
 	say start_gate "$GATE_STATE" attached no unit "${UNIT-}"

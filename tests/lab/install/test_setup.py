@@ -111,6 +111,11 @@ def test_existing_installation_gets_gate_and_settings_only_on_request(lab):
     assert after.startswith(before)
     assert "dead_man" in after
 
+    # An interrupted setup can leave the gate of an earlier release beside a new host program.
+    operator.types("echo '# earlier' >>$(find /usr/local /opt -name failoverd-start-gate)", pg1)
+    assert "warn  main/pg1: start_gate" in operator.types("failoverd check").stdout
+    assert warnings(operator.types("failoverd setup --yes --start-gate").stdout) == {"unit_restart"}
+
     # A drop-in that ignores the gate's exit status no longer protects anything.
     drop_in = f"/etc/systemd/system/{pg1.service}.service.d/zz-failoverd-start-gate.conf"
     operator.types(f"sed -i 's/Pre=/Pre=-/' {drop_in}; systemctl daemon-reload", pg1)

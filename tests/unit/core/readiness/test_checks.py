@@ -93,6 +93,7 @@ REFUSED = Verification(Reach.FAILED, "it reaches no server")
 DEAF = RedirectProblem("it would not answer", (here("listen"),), PG2)
 BEHIND = RedirectProblem("ns2 is behind", (here("send NOTIFY"),), is_certain=False)
 NO_GATE = GateStatus("none", problem="the start gate is not installed")
+OTHER_GATE = GateStatus("closed", is_attached=True, is_from_other_release=True)
 UNKNOWN_TUNNEL = GateStatus(
     "closed", True, unknown_tunnels=("vpn0",), shutdown_unit="failoverd-shutdown-postgresql.service"
 )
@@ -430,6 +431,8 @@ BROKEN = [
     ("own_certificates",
      finds(own=DaemonHostReadiness(certificates=(certificate(-1, is_needed=False),))), WARN,
      "/etc/etcd.crt has expired", "replace /etc/etcd.crt"),
+    ("start_gate", of_host(PG1, start_gate=OTHER_GATE), WARN, "from another release",
+     "failoverd setup --start-gate"),
     ("start_gate", of_host(PG1, start_gate=GateStatus()), WARN, "too old to restart",
      "failoverd setup --start-gate"),
     ("start_gate", of_host(PG1, start_gate=UNKNOWN_TUNNEL), WARN, "goes through vpn0",
