@@ -60,6 +60,7 @@ def watched():
             daemon.stop()
 
 
+@pytest.mark.campaign
 def test_paused_replay_is_in_status_and_check_and_is_notified_once(watched):
     assert watched.last_line_of_check() == f"demo: {WELL}"
     postgres.sql(watched.pair.standby, "select pg_wal_replay_pause()")

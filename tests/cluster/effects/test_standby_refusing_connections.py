@@ -48,6 +48,7 @@ async def change_password(pair: Pair):
     ("shut", "why"),
     [(fill_connection_slots, "too_many_connections"), (change_password, "misconfigured")],
 )
+@pytest.mark.campaign
 async def test_standby_refusing_connections_is_promoted_through_the_open_session(shut, why):
     with demo_pair() as (place, pair, config, port):
         log = place / "daemon.log"

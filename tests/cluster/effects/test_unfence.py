@@ -37,7 +37,7 @@ async def test_unfence_fails_quickly_if_only_orphaned_backends_remain(primary, s
     assert elapsed_s < context.limits.promote_s / 2
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 async def test_unfence_fails_quickly_if_the_postmaster_is_suspended(primary, standby):
     context = effect_context(primary, standby)
     postmaster = postgres.postmaster_pid(primary)

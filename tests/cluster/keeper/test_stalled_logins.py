@@ -41,7 +41,7 @@ async def test_changing_orders_leave_one_login_and_streaming_resumes(primary, ke
     await keeper.reaches(KeeperState.STREAMING)
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 def test_receiver_lease_and_relay_each_leave_one_login(primary, work_dir):
     sql(primary, "create role receiver login replication; create role relay login replication;")
     sql(primary, "create role lease login")

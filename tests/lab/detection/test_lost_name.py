@@ -53,6 +53,7 @@ def lose_primary_and_its_name(cluster):
     publish_names(cluster, [pg2])
 
 
+@pytest.mark.campaign
 def test_lost_primary_is_replaced_automatically(lab):
     cluster = install_by_name(lab)
     lose_primary_and_its_name(cluster)

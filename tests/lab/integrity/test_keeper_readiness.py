@@ -10,6 +10,7 @@ from tests.lab.harness.operators.check_command import becomes, results
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(400)]
 
 
+@pytest.mark.campaign
 def test_standby_that_refuses_keeper_fails_check_and_relax_releases_commits(lab):
     cluster = planned(
         lab, rate=20, synchronous="strict", keeper={"max_size": "1GB"}, failover={"restart": False}

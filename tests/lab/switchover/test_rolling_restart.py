@@ -58,6 +58,7 @@ def assert_protected(cluster):
     assert [name for name, node in status["nodes"].items() if node["maintenance"]] == []
 
 
+@pytest.mark.campaign
 def test_max_connections_is_raised_by_a_switchover_and_lowered_in_place(lab):
     cluster = planned(lab, synchronous="managed")
     pg1, pg2 = servers = lab.servers

@@ -90,6 +90,7 @@ def test_scheduled_switchover_survives_restart_and_can_be_cancelled_or_run(lab):
     wait_until_all_stream(cluster)
 
 
+@pytest.mark.campaign
 def test_drill_switches_over_and_back_and_reports_outages(lab):
     cluster = planned(lab)
     output = lab.monitor.failoverd("drill", "--yes", timeout_s=240).stdout

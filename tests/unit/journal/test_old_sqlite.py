@@ -81,6 +81,7 @@ def test_oldest_supported_version_is_tested():
 
 
 @pytest.mark.parametrize("version", BUILDS)
+@pytest.mark.campaign
 def test_journal_works_on_old_sqlite(version, tmp_path):
     # The first library wins. The second only resolves the symbols that Python's module links but
     # that the old one lacks, such as sqlite3_serialize, which the journal never calls.

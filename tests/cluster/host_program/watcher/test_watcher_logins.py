@@ -45,6 +45,7 @@ def stalled(primary, standby):
         ask("select pg_wal_replay_resume()")
 
 
+@pytest.mark.campaign
 async def test_stalled_witness_gets_one_login_while_another_keeps_the_primary_running(
     gated, standby, installation, work_dir, running
 ):
@@ -61,6 +62,7 @@ async def test_stalled_witness_gets_one_login_while_another_keeps_the_primary_ru
     assert gated.watcher().phase == "armed"
 
 
+@pytest.mark.campaign
 async def test_only_witness_gets_one_login_while_the_keeper_extends_the_lease(gated, standby):
     name = (await gated.arm(standby, ttl="500")).field("arming")
     gated.send_renewal()
@@ -102,6 +104,7 @@ async def test_one_stuck_login_on_the_only_witness_does_not_stop_the_primary(gat
     assert gated.watcher().phase == "armed"
 
 
+@pytest.mark.campaign
 async def test_slow_logins_on_the_only_witness_do_not_stop_the_primary(gated, standby):
     await gated.arm(standby, ttl="500")
     delay_logins(standby, 3)

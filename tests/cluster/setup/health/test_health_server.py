@@ -97,7 +97,7 @@ def test_drain_lost_stream_and_promotion_change_the_next_answer(primary, standby
         assert [responder.status(path) for path in ("/primary", "/replica")] == [200, 503]
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 def test_hung_postmaster_fails_once_the_answer_expires_and_passes_when_it_resumes(
     primary, tmp_path
 ):
@@ -220,7 +220,7 @@ def test_answer_without_a_lifetime_or_with_an_unknown_fact_is_not_repeated(tmp_p
         assert len(responder.runs) == 2
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 def test_slow_clients_and_scripts_delay_nobody_and_are_ended(tmp_path):
     program = f"! grep -q slow || sleep 90; printf 'expires 0\\n\\n{OK}'"
     with Responder(tmp_path, program) as responder:
