@@ -65,7 +65,7 @@ class _KnownHosts(asyncssh.SSHKnownHosts):
     ) -> asyncssh.SSHClientConnection:
         """Run a login that uses these entries. Raises HostKeyNotVerifiable for an untrusted host.
 
-        As in OpenSSH, a key that is listed is trusted even if its certificate is not.
+        As in OpenSSH, a listed key is trusted even if its certificate is not, unless revoked.
         """
         try:
             return await log_in()
@@ -73,8 +73,9 @@ class _KnownHosts(asyncssh.SSHKnownHosts):
             if self.has_matched and "host key" in error.reason:
                 raise asyncssh.HostKeyNotVerifiable("The host key has another type") from error
             raise
-        except asyncssh.HostKeyNotVerifiable:
-            if not (self._has_key_and_authority and self._uses_authorities):
+        except asyncssh.HostKeyNotVerifiable as error:
+            may_retry = self._has_key_and_authority and self._uses_authorities
+            if not may_retry or "is revoked" in error.reason:
                 raise
         self._uses_authorities = False
         return await self.verify_during(log_in)

@@ -36,7 +36,7 @@ EXCEPTIONS = {
     "setup/settings/set_settings.py": ("command line",),
     "transport/error_outcomes.py": ("shutting down",),
     "transport/etcd.py": ("closed network connection",),
-    "transport/host_keys.py": ("host key",),
+    "transport/host_keys.py": ("host key", "is revoked"),
     "transport/login_errors.py": ("timeout expired",),
     "transport/setting_values.py": ("command line", "configuration file"),
 }

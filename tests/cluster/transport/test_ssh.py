@@ -413,8 +413,9 @@ async def test_untrusted_host_is_rejected_until_its_key_is_accepted(
 
 
 @needs_sshd
-async def test_revoked_key_is_rejected_although_it_is_listed_and_certified(keys, connect):
-    revoked = 'echo "@revoked * $(cat host_key.pub)" >>known_hosts'
+@pytest.mark.parametrize("key", ["host_key", "ca"])
+async def test_revocation_rejects_a_host_that_is_listed_and_certified(keys, connect, key):
+    revoked = f'echo "@revoked * $(cat {key}.pub)" >>known_hosts'
     with host_with(keys, f"{AUTHORITY}; {OWN_KEY}; {revoked}", signing="") as address:
         answer = await connect(address).call("reach", REACH, timeout_s=10)
     assert (answer.outcome, answer.code) == (Outcome.MISCONFIGURED, "host_key")
