@@ -120,7 +120,7 @@ def gate_status(answer: HostAnswer) -> GateStatus | None:
         state, is_attached, problem, is_current, lacks_watcher, lacks_shutdown_unit, tunnels,
         unknown_tunnels=tuple(sorted(set(answer.fields.get("unknown_tunnel", ())))),
         shutdown_unit=answer.field("shutdown_unit"),
-        is_from_other_release=answer.field("script_sum") not in ("", start_gate_sum()),
+        is_from_other_release=bool({*answer.fields.get("script_sum", ())} - {start_gate_sum()}),
     )  # fmt: skip
 
 

@@ -198,7 +198,7 @@ class GateStatus:
     shutdown_unit: str = ""
     """The unit that announces a shutdown. It is reported only with `unknown_tunnels`."""
     is_from_other_release: bool = False
-    """Whether the script that the server's unit runs is known to differ from this release's."""
+    """Whether the script that the unit or the watcher runs is known to be another release's."""
 
 
 @dataclass(frozen=True, slots=True)

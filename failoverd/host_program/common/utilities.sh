@@ -93,6 +93,16 @@ remove_shutdown_unit() {
 	rmdir /etc/systemd/system/session-.scope.d 2>/dev/null || :
 }
 
+# print_replaced_gate_sum PID: print the SHA-256 of the script that a watcher still runs, if that file
+# has been replaced. A shell keeps its script open.
+print_replaced_gate_sum() {
+	# shellcheck disable=SC2012 # only the links' targets matter
+	for open_script in $(ls -l "/proc/$1/fd" 2>/dev/null | sed -n 's,.* \([0-9]*\) -> .*/failoverd-start-gate (deleted)$,\1,p'); do
+		sha256sum 2>/dev/null <"/proc/$1/fd/$open_script" | cut -d ' ' -f 1
+		break
+	done
+}
+
 # Print the enabled or running units of known VPN tunnels. Unlike the services that configure the
 # network, they are not ordered before its targets, so a shutdown stops them at once.
 list_tunnel_units() {

@@ -213,6 +213,7 @@ verb_gate_status() {
 		[ -z "$UNIT" ] || [ -n "$FD_start_command" ] || announces_shutdown || say lacks_shutdown_unit yes
 		# Only a unit names the script. An interrupted setup may have updated this program, but not that.
 		! script_sum=$(sha256sum 2>/dev/null <"${GATE_SCRIPT-}") || say script_sum "${script_sum%% *}"
+		for script_sum in $(print_replaced_gate_sum "${WATCHER:-0}"); do say script_sum "$script_sum"; done
 		finish 0 seen ""
 	fi
 	say start_gate "$GATE_STATE" attached no unit "${UNIT-}"

@@ -18,6 +18,14 @@ gate_directory() (
 is_our_script() { echo "$sum  $path" | sha256sum -c >/dev/null 2>&1; }
 is_loaded() { systemctl show -p ExecStartPre "$unit" | grep -qF "$path"; }
 
+# An interrupted setup or an update by hand can leave the earlier watcher running. One that runs the
+# same text is fine, because the setup of another cluster on this host replaces the file too.
+runs_our_script() {
+	main_pid=$(systemctl show -p MainPID "$watcher")
+	running_sum=$(print_replaced_gate_sum "${main_pid#*=}")
+	[ "${running_sum:-$sum}" = "$sum" ]
+}
+
 # systemd reads drop-ins as root, but the host program verifies them as the data directory's owner.
 can_owner_list() { as_owner test -r "$1" && as_owner test -x "$1"; }
 
@@ -32,7 +40,7 @@ is_done() {
 	[ -n "$unit" ] || return 0
 	[ "$(cat "$drop_in" 2>/dev/null)" = "$(wanted_drop_in)" ] && [ ! -s "$older_drop_in" ] && is_loaded &&
 		can_owner_list "${drop_in%/*}" &&
-		[ "$(cat "$watcher_file" 2>/dev/null)" = "$watcher_text" ] && systemctl is-active --quiet "$watcher" &&
+		[ "$(cat "$watcher_file" 2>/dev/null)" = "$watcher_text" ] && systemctl is-active --quiet "$watcher" && runs_our_script &&
 		[ "$(systemctl is-enabled "$watcher" 2>/dev/null)" = enabled ] &&
 		[ "$(cat "$shutdown_file" 2>/dev/null)" = "$shutdown_text" ] && [ "$(cat "$session_drop_in" 2>/dev/null)" = "$session_text" ]
 }

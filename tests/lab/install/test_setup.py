@@ -112,9 +112,19 @@ def test_existing_installation_gets_gate_and_settings_only_on_request(lab):
     assert "dead_man" in after
 
     # An interrupted setup can leave the gate of an earlier release beside a new host program.
-    operator.types("echo '# earlier' >>$(find /usr/local /opt -name failoverd-start-gate)", pg1)
-    assert "warn  main/pg1: start_gate" in operator.types("failoverd check").stdout
-    assert warnings(operator.types("failoverd setup --yes --start-gate").stdout) == {"unit_restart"}
+    gate = operator.types("find /usr/local /opt -name failoverd-start-gate", pg1).stdout.strip()
+    earlier = f"cp -p {gate} /root/gate; sed -i '$a # earlier' {gate}"
+    watcher = f"failoverd-watcher-{pg1.service.replace('@', '-')}"
+    has_script = f"ls -l /proc/$(systemctl show -P MainPID {watcher})/fd | grep -q {gate}"
+    restart = f"systemctl restart {watcher}; until {has_script}; do sleep 0.1; done"
+    replace = f"cp -p /root/gate {gate}.new; mv {gate}.new {gate}"
+    for on_disk_or_running in (earlier, f"{earlier}; {restart}; {replace}"):
+        operator.types(on_disk_or_running, pg1)
+        assert "are from another release" in operator.types("failoverd check").stdout
+        repaired = operator.types("failoverd setup --yes --start-gate")
+        assert warnings(repaired.stdout) == {"unit_restart"}, repaired
+    operator.types(replace, pg1)  # The setup of another cluster on this host does the same.
+    assert "already set up" in operator.types("failoverd setup --yes --start-gate").stdout
 
     # A drop-in that ignores the gate's exit status no longer protects anything.
     drop_in = f"/etc/systemd/system/{pg1.service}.service.d/zz-failoverd-start-gate.conf"
