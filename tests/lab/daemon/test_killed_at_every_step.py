@@ -78,6 +78,8 @@ AT_A_WRITE = Fate.AFTER if HAS_KEEPER else Fate.BEFORE
 """The run without the keeper kills before each journal write, and the run with it after each."""
 WRITES = 40
 """An upper bound on a procedure's journal writes. The test stops at the first unreached one."""
+FEWEST_WRITES = 5
+"""A lower bound. If such a write is not reached, the harness fails to intercept the writes."""
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(7200)]
 
@@ -103,6 +105,7 @@ def test_daemon_killed_at_every_step_finishes_after_restart(procedure, kind, tmp
         with Lab.start(tmp_path / "recorded") as lab:
             calls = recorded(stage(lab), procedure)
         points = [Point(*call, fate) for call in calls for fate in KILLED if kind is kind_of(*call)]
+    assert points, "no call was recorded"
     _try_points(tmp_path, [(procedure, point) for point in points])
 
 
@@ -124,11 +127,16 @@ else:  # These are not repeated with the keeper.
     @pytest.mark.campaign
     def test_repeatedly_killed_daemon_leaves_no_file_in_data_directory(tmp_path):
         with Lab.start(tmp_path / "again") as lab:
-            s = stage(lab)
+            # At the default intervals, a write check rarely falls within a switchover.
+            s = stage(lab, detection={"interval": "200ms", "write_check_interval": "200ms"})
+            missed = set(MAY_LEAVE_A_FILE)
             for _ in range(int(os.environ.get("EVERY_STEP_TIMES", "5"))):
                 for procedure, point in MAY_LEAVE_A_FILE:
                     reached = tried(s, procedure, point)
                     keep(Tried(procedure, point, reached=reached))
+                    if reached:
+                        missed.discard((procedure, point))
+        assert not missed, "the daemon was never killed at these points"
         every_decision_comes_out_the_same(tmp_path)
 
     @pytest.mark.campaign
@@ -164,14 +172,16 @@ def _try_points(directory: Path, remaining: list[tuple[Procedure, Point]]) -> No
                     (directory / f"wrong-{number}.txt").write_text(f"{point.name}\n{wrong}")
                     break
                 if point.way is Way.JOURNAL and not reached:
+                    assert int(point.what) > FEWEST_WRITES, f"never reached: {point.name}"
                     remaining.clear()  # The procedure has no more writes.
                 else:
                     results.append(Tried(procedure, point, reached=reached))
                     keep(results[-1])
     sys.stdout.write(f"\n{figures(results, _still_to_try(remaining))}\n")
     every_decision_comes_out_the_same(directory)
-    now_wrong = [item for item in results[len(done) :] if item.wrong]
-    assert [f"{item.point.name}: {item.wrong}" for item in now_wrong] == []
+    new_results = results[len(done) :]
+    assert [f"{item.point.name}: {item.wrong}" for item in new_results if item.wrong] == []
+    assert not new_results or any(item.reached for item in new_results), "no point was reached"
 
 
 def _still_to_try(remaining: list[tuple[Procedure, Point]]) -> str:

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.harness import python_tree
+from tests.lab.harness.faults.journal_writes import KILL_BEFORE, intercept_journal_write
 from tests.lab.harness.hosts.host import signal_all
 from tests.lab.harness.operators.add_and_remove import Growing, our_files, slots
 from tests.lab.harness.programs import interrupted_command
@@ -53,12 +54,7 @@ def at_call(operator, words, number, *, kills_daemon):
 
 def at_journal_write(operator, words, number):
     monitor, pid = operator.monitor, operator.monitor.daemons[-1].pid
-    inject = f"inject=fdatasync:signal=SIGKILL:when={number}"
-    strace = monitor.spawn(
-        ["strace", "-f", "-e", "trace=fdatasync", "-e", inject, "-p", str(pid), "-o", "/dev/null"]
-    )
-    traced = ["cat", f"/proc/{pid}/status"]
-    operator.sees(lambda: "TracerPid:\t0" not in monitor.run(traced, check=False).stdout, "strace")
+    strace = intercept_journal_write(monitor, pid, KILL_BEFORE, number)
     status, _ = run_while_restarting_daemon(operator, f"failoverd {words}")
     signal_all(monitor, "strace", signal.SIGKILL)
     strace.communicate(timeout=10)

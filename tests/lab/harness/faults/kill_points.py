@@ -20,6 +20,7 @@ from tests.lab.harness.clusters.keeper import (
 from tests.lab.harness.clusters.quick import QuickCluster, would_work
 from tests.lab.harness.clusters.with_rejoin import REPLICATION, all_stream, planned
 from tests.lab.harness.faults.call_gates import Gate, SqlGate, ssh_gate
+from tests.lab.harness.faults.journal_writes import HOLD_AFTER, KILL_BEFORE, intercept_journal_write
 from tests.lab.harness.faults.standby_lag import fill, hold_back
 from tests.lab.harness.hosts.host import signal_all
 from tests.lab.harness.hosts.server import DATA_DIR, DatabaseHost
@@ -145,7 +146,7 @@ class Stage:
         return calls
 
 
-def stage(lab: Lab) -> Stage:
+def stage(lab: Lab, **sections: object) -> Stage:
     servers = lab.pair(synchronous=False)
     ssh = {server.name: ssh_gate(server) for server in servers}
     sql = lab.keep(SqlGate(lab.monitor))
@@ -155,6 +156,7 @@ def stage(lab: Lab) -> Stage:
         failover=NEVER_TOO_SOON,
         dead_man=False,
         **KEEPER_STAGE if HAS_KEEPER else {},
+        **sections,
     )
     if HAS_KEEPER:
         cluster.pg1.sql(RECORD_SETTING)
@@ -301,44 +303,20 @@ def _has_ended(s: Stage, procedure: Procedure, old: DatabaseHost) -> bool:
     return procedure is Procedure.SWITCHOVER or status["primary"] != old.name
 
 
-# Journal writes are intercepted with strace, at the Nth fdatasync.
-
-
-BEFORE = "signal=SIGKILL"
-AFTER = "delay_exit=20000000"
-"""Let the call complete but delay its return, so the write is durable and nothing follows it."""
-
-
 def _dies_at_a_write(s: Stage, procedure: Procedure, old: DatabaseHost, point: Point) -> bool:
-    injection = AFTER if point.fate is Fate.AFTER else BEFORE
-    strace = attach(s.cluster, injection, int(point.what))
+    injection = HOLD_AFTER if point.fate is Fate.AFTER else KILL_BEFORE
+    monitor, pid = s.cluster.monitor, s.cluster.daemon.pid
+    strace = intercept_journal_write(monitor, pid, injection, int(point.what))
     begin(s, procedure, old)
     died = dead_or_over(s.cluster, injection, lambda: _has_ended(s, procedure, old))
-    signal_all(s.cluster.monitor, "strace", signal.SIGKILL)
+    signal_all(monitor, "strace", signal.SIGKILL)
     strace.communicate(timeout=10)
     return died
 
 
-def attach(cluster: QuickCluster, injection: str, write: int):
-    """Attach strace to the running daemon. Writes are counted from this moment."""
-    monitor = cluster.monitor
-    (monitor.directory / "run" / "trace").unlink(missing_ok=True)
-    inject = f"inject=fdatasync:{injection}:when={write}"
-    strace = monitor.spawn(
-        ["strace", "-f", "-e", "trace=fdatasync", "-e", inject, "-p", str(cluster.daemon.pid),
-         "-o", "/run/failoverd/trace"],
-    )  # fmt: skip
-    traced = f"/proc/{cluster.daemon.pid}/status"
-    cluster.wait_until(
-        lambda: "TracerPid:\t0" not in monitor.run(["cat", traced]).stdout,
-        20, "strace is attached",
-    )  # fmt: skip
-    return strace
-
-
 def dead_or_over(cluster: QuickCluster, injection: str, over: Callable[[], bool]) -> bool:
     """Return True once the daemon has died at the write, or False if it finishes without it."""
-    if injection == BEFORE:
+    if injection == KILL_BEFORE:
         cluster.wait_until(
             lambda: cluster.daemon.exit_status is not None or over(),
             120, "the daemon is killed or the procedure ends",
