@@ -9,9 +9,10 @@ from failoverd.cli.own_attempts import ATTEMPTS
 from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.values import NodeName
 from failoverd.core.policy import Mode, Policy
-from failoverd.core.reporting.next_steps import Action, NextStep
+from failoverd.core.reporting.next_steps import Action, NextStep, WayOut
 from failoverd.core.state import events
 from failoverd.core.state.states import name_of
+from failoverd.observability.offered_commands import OfferedCommands
 from tests.explore.node import Node, happens
 from tests.explore.restarts import without_power
 from tests.explore.world import DEAD, EMPTY, HUNG, UP, Server, World
@@ -59,6 +60,13 @@ def _is_done_already(node: Node, command: events.Command) -> bool:
     return command.to == machine.memory.primary and machine.writers == [command.to]
 
 
+def _is_needless(node: Node, step: NextStep) -> bool:
+    """Return whether the CLI reports success for a refused step, whose goal has been reached."""
+    offered, now = OfferedCommands(), node.clock.monotonic
+    offered.remember(WayOut(steps=(step,)), now)
+    return any(offer["needless_because"] for offer in offered.document(node.machine, now))
+
+
 def take_step(node: Node, policy: Policy, step: NextStep) -> tuple[Node, Policy]:
     """Return the state and the configuration after the step. Fail if it cannot be taken."""
     if step.action is Action.COMMAND:
@@ -67,6 +75,8 @@ def take_step(node: Node, policy: Policy, step: NextStep) -> tuple[Node, Policy]
         if _is_done_already(node, command):
             return node, policy
         refusal = command_refusal(node.machine, command, policy)
+        if refusal is not None and _is_needless(node, step):
+            return node, policy
         assert refusal is None, f"`{step.command}` is refused: {refusal}"
         if getattr(command, "overrule_synchronous", False):
             assert step.risk, f"`{step.command}` states no risk"
