@@ -96,6 +96,7 @@ class Crowd:
         return False
 
     def end(self, cluster: QuickCluster) -> None:
+        has_left_early = self._program is WORKING and self._running[0].poll() is not None
         # Kill the processes inside the hosts, because killing nsenter would leave them running.
         for host, words in ((cluster.lab.app, self._program.strip()), (cluster.pg1, SLEEP)):
             _signal(host, words, signal.SIGKILL)
@@ -105,6 +106,7 @@ class Crowd:
         _signal(cluster.pg1, f"postgres: pg1: {APPLICATION_ROLE} ", signal.SIGTERM)
         if self._superusers:
             _signal(cluster.pg1, SLEEPING, signal.SIGTERM)
+        assert not has_left_early, "the clients did not keep the server busy"
 
 
 def _signal(host: Host, words: str, number: signal.Signals) -> None:

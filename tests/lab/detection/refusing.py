@@ -18,12 +18,12 @@ from tests.lab.detection.crowd import GREEDY, WORKING, Crowd
 from tests.lab.detection.held_lock import HeldLock
 from tests.lab.detection.recovery import let_it_recover, lose_a_backend, restart_in_immediate_mode
 from tests.lab.harness.clusters.quick import QuickCluster
-from tests.lab.harness.hosts.server import quoted
+from tests.lab.harness.hosts.server import MONITOR_ROLE, quoted
 from tests.lab.harness.lab import Lab
 
 SLOTS = 20
 OUR_SESSIONS_END = (
-    "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'failoverd'"
+    f"select pg_terminate_backend(pid) from pg_stat_activity where usename = '{MONITOR_ROLE}'"
 )
 SUPERUSERS_SLOTS = 3
 

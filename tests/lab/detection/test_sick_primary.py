@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import time
+from pathlib import Path
 
 import pytest
 
@@ -13,6 +14,7 @@ from tests.lab.harness.clusters.installed import InstalledCluster
 from tests.lab.harness.clusters.quick import QuickCluster
 from tests.lab.harness.hosts.powered import DebianServer
 from tests.lab.harness.hosts.server import PORT
+from tests.lab.harness.operators.safeguards import watchers
 from tests.lab.ways_out.drawn_faults import longest_outage_s
 from tests.lab.ways_out.resources import CRAWLS, ERRORS, GONE, HANGS, KINDS
 
@@ -80,13 +82,17 @@ def test_server_is_stopped_although_no_program_can_be_loaded(lab, has_session):
     cluster = InstalledCluster.build(lab)
     primary = cluster.primary
     primary.run(["sh", "-ec", PROGRAMS_HANG])
+    # The watcher's unit may have a mount namespace of its own.
+    mounts = Path(f"/proc/{watchers(primary)[0].outer_pid}/mountinfo").read_text()
+    assert " /usr/bin/sleep " in mounts, "the watcher does not see the programs that hang"
     with KINDS["disk"].inject(cluster, primary, "both", HANGS):
         began = time.time()
         if not has_session:
             cluster.wait_until(lambda: cluster.status()["state"] == "fencing", 30, "it is fenced")
-            for process in primary.processes():
-                if "psql" in process.command:
-                    os.kill(process.outer_pid, signal.SIGKILL)
+            sessions = [process for process in primary.processes() if "psql" in process.command]
+            assert sessions, "the watcher has no session to lose"
+            for process in sessions:
+                os.kill(process.outer_pid, signal.SIGKILL)
         assert seconds_until_standby_writes(cluster, began) <= BACK_WITHIN_S
         # A timer that hangs looks like an overloaded host, where the server is suspended first.
         postmaster = primary.postmaster

@@ -161,7 +161,15 @@ class Network:
     def cut_sessions(self, source: Host, target: Host, port: int) -> None:
         """Reset all connections from `source` to a TCP port of `target`. New ones still work."""
         sessions = ["state", "established", "sport", f"= :{port}", "dst", source.address]
-        target.run_in_network(["ss", "--kill", "--tcp", "--no-header", *sessions])
+
+        def peers(*options: str) -> set[str]:
+            listing = target.run_in_network(["ss", *options, "-tnH", *sessions])
+            return {line.split()[-1] for line in listing.splitlines()}
+
+        before = peers()
+        peers("--kill")
+        # ss also succeeds on a kernel that cannot destroy sockets.
+        assert not before & peers(), "ss did not reset the connections"
 
     def part(self, one: Host, other: Host) -> None:
         """Drop all packets between two hosts, in both directions."""

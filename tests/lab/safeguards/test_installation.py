@@ -48,6 +48,10 @@ def assert_replaced_primary_stays_fenced(cluster):
     cluster.power_off(cluster.monitor)
     cluster.power_on(old)
     assert_one_primary_for(cluster, 20)
+    # Without this, a unit that never tried to start would pass too.
+    refusal = "failoverd-start-gate: not starting"
+    cluster.wait_until(lambda: refusal in old.unit_log(), 60, "the gate refuses the start")
+    cluster.assert_never_two_primaries()
 
 
 @pytest.mark.parametrize("kind", [SandboxedServer, OverriddenServer], ids=["sandbox", "override"])

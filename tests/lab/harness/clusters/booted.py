@@ -215,9 +215,14 @@ class BootedCluster(LabCluster[PoweredServer]):
 
     def write_wal(self, server: PoweredServer, megabytes_per_s: float) -> None:
         """Write WAL at that rate until the server stops or `stop_wal_load` is called."""
-        statement = WAL_LOAD.format(bytes=int(megabytes_per_s * 2**20 / 10))
+        round_bytes = int(megabytes_per_s * 2**20 / 10)
+        statement = WAL_LOAD.format(bytes=round_bytes)
         command = ["psql", "-X", "-d", "dbname=postgres application_name=load", "-c", statement]
-        self._loads.append(server.spawn(command, user="postgres"))
+        start = server.sql("select pg_current_wal_insert_lsn()")
+        load = server.spawn(command, user="postgres")
+        self._loads.append(load)
+        server.wait_for_sql(f"select pg_current_wal_insert_lsn() - '{start}' > {round_bytes}", "t")
+        assert load.poll() is None, f"the WAL load has ended: {load.communicate()[0]}"
 
     def stop_wal_load(self) -> None:
         self.primary.sql(

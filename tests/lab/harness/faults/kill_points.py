@@ -179,6 +179,9 @@ def recorded(s: Stage, procedure: Procedure) -> list[tuple[Way, str]]:
         passed[way] += 1
         if passed[way] > counts[way]:
             calls[way, what] = None
+    # Every procedure fences over SSH and promotes over SQL.
+    acting = {way for way, what in calls if kind_of(way, what) is Kind.ACTS}
+    assert {Way.OLD_SSH, Way.NEW_SQL} <= acting, f"the gates missed actions, and saw only {calls}"
     return list(calls)
 
 
