@@ -81,6 +81,8 @@ def take_step(node: Node, policy: Policy, step: NextStep) -> tuple[Node, Policy]
         if getattr(command, "overrule_synchronous", False):
             assert step.risk, f"`{step.command}` states no risk"
             node = replace(node, world=_without_acknowledgments(node.world))
+        if isinstance(command, events.OperatorVouches) and step.risk:
+            node = _with_promotion_given_up(node, command.node)
         return happens(node, command, policy), policy
     if step.action is Action.CONFIGURE:
         assert policy.mode is Mode.OBSERVE, f"nothing needs to be configured: {step.summary}"
@@ -98,6 +100,13 @@ def _without_acknowledgments(world: World) -> World:
     """Release the daemon from its promise to keep the commits that were acknowledged so far."""
     servers = (replace(server, acknowledged=Server().acknowledged) for server in world.servers)
     return replace(world, servers=tuple(servers))
+
+
+def _with_promotion_given_up(node: Node, name: NodeName) -> Node:
+    """Note that a server that was asked to promote no longer counts as the primary's successor."""
+    if name not in node.machine.promotion_requested or node.world.keeper is None:
+        return node
+    return replace(node, world=node.world.having(name, replace(node.world[name], is_given_up=True)))
 
 
 def _keep_off(world: World, name: NodeName, step: NextStep) -> World:

@@ -92,7 +92,8 @@ def _check_commits(before: Node, after: Node) -> None:
             assert server.position >= acknowledged or not is_promised, f"{name} lacks a commit"
             assert server.synchronous or not after.is_strict, f"{name} is promoted asynchronous"
         elif server.acknowledged > was.acknowledged and server.synchronous:
-            assert all(other.timeline <= server.timeline for other in others), (
+            successors = [other for other in others if other.timeline > server.timeline]
+            assert all(other.is_given_up and other.off for other in successors), (
                 f"{name} acknowledges a commit, although it was replaced"
             )
             has_standby = any(other.position >= server.acknowledged for other in others)

@@ -97,6 +97,8 @@ class Server:
     """Whether its host has announced a shutdown, during which systemd refuses every start."""
     is_disk_hung: bool = False
     """Whether commits and the host program's actions hang, while queries and probes work."""
+    is_given_up: bool = False
+    """Whether the operator, warned of the loss, has given up this server after its promotion."""
 
     @property
     def keeps_lease(self) -> bool:
