@@ -61,7 +61,9 @@ def _is_done_already(node: Node, command: events.Command) -> bool:
 
 
 def _is_needless(node: Node, step: NextStep) -> bool:
-    """Return whether the CLI reports success for a refused step, whose goal has been reached."""
+    """Return whether the writes are back, and the CLI reports success for the refused step."""
+    if node.world.writable() != [node.machine.memory.primary]:
+        return False
     offered, now = OfferedCommands(), node.clock.monotonic
     offered.remember(WayOut(steps=(step,)), now)
     return any(offer["needless_because"] for offer in offered.document(node.machine, now))
