@@ -7,6 +7,7 @@ import os
 import shutil
 import signal
 import subprocess
+import threading
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -108,6 +109,23 @@ class GatedPrimary:
         sent_cs = uptime_cs()
         self.send_event(f"renews {EPOCH} {sent_cs}")
         return sent_cs
+
+    @contextlib.contextmanager
+    def renewing(self) -> Iterator[None]:
+        """Renew the lease in the background, however long the test's own steps take."""
+        done = threading.Event()
+
+        def renew() -> None:
+            while not done.wait(0.1):
+                self.send_renewal()
+
+        renewer = threading.Thread(target=renew)
+        renewer.start()
+        try:
+            yield
+        finally:
+            done.set()
+            renewer.join()
 
     def send_event(self, event: str) -> None:
         with (next(_run_directories(self.server)) / "events").open("r+b", buffering=0) as events:

@@ -26,14 +26,19 @@ def locked(server: Server, catalog: str) -> Iterator[None]:
         yield
 
 
-def waiting_logins(server: Server, role: str = "") -> int:
-    """Count the logins that wait for a lock, by their process titles, which needs no login."""
+def waiting_pids(server: Server, role: str = "") -> set[int]:
+    """Find the logins that wait for a lock, by their process titles, which needs no login."""
     waiting = re.compile(f"{role}.* (startup|authentication) waiting")
-    count = 0
+    pids = set()
     for pid in postgres.processes(server):
         with contextlib.suppress(OSError):
-            count += bool(waiting.search(Path(f"/proc/{pid}/cmdline").read_text()))
-    return count
+            if waiting.search(Path(f"/proc/{pid}/cmdline").read_text()):
+                pids.add(pid)
+    return pids
+
+
+def waiting_logins(server: Server, role: str = "") -> int:
+    return len(waiting_pids(server, role))
 
 
 def most_waiting_logins(server: Server, seconds: float, role: str = "") -> int:

@@ -12,7 +12,7 @@ import pytest
 from failoverd.demo import postgres
 from tests.cluster.harness import servers
 from tests.cluster.harness.lease import LIMIT_S, markers, uptime_cs
-from tests.cluster.harness.stalls import locked, most_waiting_logins, waiting_logins
+from tests.cluster.harness.stalls import locked, most_waiting_logins, waiting_logins, waiting_pids
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long
@@ -93,15 +93,23 @@ def delay_logins(server, seconds):
 
 
 async def test_one_stuck_login_on_the_only_witness_does_not_stop_the_primary(gated, standby):
-    await gated.arm(standby, ttl="500")
-    delay_logins(standby, 1)
-    before = set(postgres.processes(standby))
-    gated.send_renewal()
-    gated.wait_for_beat(uptime_cs() + 100)
-    stuck, *_ = wait_until(lambda: set(postgres.processes(standby)) - before, LIMIT_S, "a login")
-    os.kill(stuck, signal.SIGSTOP)
-    gated.wait_for_beat(gated.watcher().deadline + 600)
-    assert gated.watcher().phase == "armed"
+    gated.restart_through_gate()
+    started = postgres.sql(gated.server, "select pg_postmaster_start_time()")
+    # An overloaded machine misses the second login's time. Only the unit's watcher survives that,
+    # by suspending the server and releasing the lease.
+    with gated.watcher_as_unit():
+        await gated.arm(standby, ttl="500")
+        with gated.renewing():
+            delay_logins(standby, 1)
+            before = set(postgres.processes(standby))
+        gated.wait_for_beat(uptime_cs() + 100)
+        stuck, *_ = wait_until(
+            lambda: set(postgres.processes(standby)) - before, LIMIT_S, "a login"
+        )
+        os.kill(stuck, signal.SIGSTOP)
+        delay_logins(standby, 0)
+        gated.wait_for_beat(gated.watcher().deadline + 600)
+        assert postgres.sql(gated.server, "select pg_postmaster_start_time()") == started
 
 
 @pytest.mark.campaign
@@ -113,13 +121,14 @@ async def test_slow_logins_on_the_only_witness_do_not_stop_the_primary(gated, st
 
 
 async def test_login_that_ends_after_its_time_limit_drops_no_marker(gated, standby):
-    name = (await gated.arm(standby, ttl="3000")).field("arming")
-    with stalled(gated.server, standby):
-        gated.send_event(f"unprotected {name}")
-        wait_until(lambda: waiting_logins(standby), LIMIT_S, "the withdrawal waits")
-        until_cs = uptime_cs() + 350
-        wait_until(lambda: gated.send_renewal() > until_cs, LIMIT_S, "its time is up")
-    senders = "select count(*) from pg_stat_get_activity(null) where backend_type = 'walsender'"
-    wait_until(lambda: postgres.sql(standby, senders) == "0", LIMIT_S, "the login ends")
-    gated.wait_for_beat(gated.send_renewal() + 50)
-    assert markers(standby) == [name]
+    await gated.start_watcher()
+    # After a late renewal, the watcher's own session would be the login that waits.
+    with gated.renewing():
+        name = (await gated.request_arming(standby, ttl="3000")).field("arming")
+        with stalled(gated.server, standby):
+            gated.send_event(f"unprotected {name}")
+            logins = wait_until(lambda: waiting_pids(standby), LIMIT_S, "the withdrawal waits")
+            gated.wait_for_beat(uptime_cs() + 350)
+        wait_until(lambda: logins.isdisjoint(postgres.processes(standby)), LIMIT_S, "it ends")
+        gated.wait_for_beat(uptime_cs() + 50)
+        assert markers(standby) == [name]
