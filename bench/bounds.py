@@ -47,10 +47,9 @@ IDLE_CPU = Bound("The idle CPU", 2.30, 2.93, unit="%")
 """The baseline is Patroni with `loop_wait: 1`."""
 REMOTE_STANDBY = Bound("The outage with a remote standby", 0.58, 0.34)
 """The baseline is a local pair."""
-COPIED_SLOT = Bound("The outage with a copied slot", 0.90, 0.31, margin=0.5)
-"""The baseline has no slot. On a slow machine, the standby's restart grows faster than that."""
+COPIED_SLOT = Bound("The outage with a copied slot", 0.90, 0.31)
 SYNCHRONIZED_SLOT = Bound("The outage with a synchronized slot", 0.32, 0.31, margin=0.5)
-"""The baseline has no slot. This outage is so short that scheduling alone adds a quarter."""
+"""The baseline of both has no slot. This one is so short that scheduling alone adds a quarter."""
 VIRTUAL_IP = {
     "switchover": Bound("The virtual IP's outage in a switchover", 1.70, 0.33),
     "crash": Bound("The virtual IP's outage after a crash", 1.64, 0.32),
