@@ -1,6 +1,6 @@
 """A booted cluster that `failoverd setup` has prepared, and nothing else.
 
-cluster = InstalledCluster.build(lab)
+cluster = InstalledCluster.build(lab, defaults=True)
 cluster.power_off(cluster.primary)
 cluster.wait_until_recovered()
 cluster.assert_never_two_primaries()
@@ -8,9 +8,10 @@ cluster.assert_never_two_primaries()
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Self
 
@@ -20,8 +21,10 @@ from tests.lab.harness import python_tree
 from tests.lab.harness.clusters.booted import HAS_SYNCHRONOUS_STANDBY, RECOVERY_S, BootedCluster
 from tests.lab.harness.hosts.monitor import CLUSTER, merged
 from tests.lab.harness.hosts.powered import DebianServer, PoweredServer
+from tests.lab.harness.hosts.server import DatabaseHost
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.machine import ENVIRONMENT, run
+from tests.support.waiting import NotYetError
 
 HAS_SYNCHRONOUS_KEEPER = f"{HAS_SYNCHRONOUS_STANDBY} and application_name ~ '^failoverd_keeper_'"
 
@@ -38,8 +41,32 @@ def _compile_failoverd() -> None:
     run([python_tree.PYTHON, "-c", program], check=False, timeout_s=300, env=environment)
 
 
+@contextlib.contextmanager
+def kept_asynchronous(standby: DatabaseHost) -> Iterator[None]:
+    """Make a first setup in this block write `synchronous: unmanaged`.
+
+    No option does that. But setup respects an operator's own synchronous_standby_names, and on a
+    standby that setting has no effect.
+    """
+    standby.sql("alter system set synchronous_standby_names = 'own_standby'")
+    standby.sql("select pg_reload_conf()")
+    standby.wait_for_sql("show synchronous_standby_names", "own_standby", 20)
+    yield
+    standby.sql("alter system reset synchronous_standby_names")
+    standby.sql("select pg_reload_conf()")
+    standby.wait_for_sql("show synchronous_standby_names", "", 20)
+
+
+def _runs_standby(server: DatabaseHost) -> bool:
+    with contextlib.suppress(NotYetError):
+        return (server.data / "standby.signal").exists() and server.in_recovery
+    return False
+
+
 class InstalledCluster(BootedCluster):
     setup_output = ""
+    has_defaults = False
+    """Whether setup chooses the kind of replication, instead of keeping it asynchronous."""
 
     @classmethod
     def build(
@@ -51,14 +78,17 @@ class InstalledCluster(BootedCluster):
         settings: Mapping[str, Any] | None = None,
         setup_options: Sequence[str] = (),
         keeper: bool = False,
+        defaults: bool = False,
         create: Callable[[BootedCluster], None] = BootedCluster.create_cluster,
     ) -> Self:
         """Return a protected cluster with running clients.
 
         `settings` are merged into the cluster's section of the configuration that setup wrote.
-        With `keeper`, setup adds the keeper and `synchronous: strict`. `create` starts the servers.
+        Replication is asynchronous, unless `defaults` asks for setup's own choice, or `keeper` for
+        the keeper with `synchronous: strict`. `create` starts the servers.
         """
         cluster = cls(lab, standbys, kind)
+        cluster.has_defaults = defaults
         create(cluster)
         cluster.run_setup(*setup_options, *(["--keeper"] if keeper else []))
         if settings:
@@ -82,6 +112,19 @@ class InstalledCluster(BootedCluster):
 
     def repeat_setup(self, *options: str) -> None:
         """Run `failoverd setup`, and keep what is already on the monitor."""
+        standby, is_first = self.servers[-1], not (self.monitor.etc / "config.yaml").exists()
+        is_synchronous = self.has_defaults or "--keeper" in options
+        if is_first and not is_synchronous and _runs_standby(standby):
+            with kept_asynchronous(standby):
+                self._set_up(options)
+            self.monitor.failoverd("check", check=False)  # The daemon forgets the standby's value.
+        elif is_first and self.has_defaults:
+            self._set_up([*options, "--keeper"])
+            self.reconfigure({"synchronous": "managed"})
+        else:
+            self._set_up(options)
+
+    def _set_up(self, options: Sequence[str]) -> None:
         names = [server.name for server in self.servers]
         result = self.monitor.failoverd(
             "setup",
