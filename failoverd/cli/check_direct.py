@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Collection
 from dataclasses import replace
+from pathlib import Path
 
 from failoverd import clock
 from failoverd.config.models import Cluster, Configuration
@@ -16,10 +18,12 @@ from failoverd.config.policy import (
     to_policy,
     with_installations,
 )
+from failoverd.config.replication import is_synchronous_written, with_replication
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.diagnosis.observation import observe
 from failoverd.core.facts.cluster import ClusterView, Installation, NodeReport
 from failoverd.core.facts.values import NodeName, TargetName
+from failoverd.core.failover.default_replication import is_managed_by_default
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.survey import Survey
@@ -31,6 +35,8 @@ from failoverd.daemon.end_to_end import probe_end_to_end
 from failoverd.daemon.leadership.configured import seen_in_etcd
 from failoverd.effects.context import Node, context_of_machine
 from failoverd.effects.redirect.redirect import look_at
+from failoverd.journal.errors import JournalError
+from failoverd.journal.reader import read_only
 from failoverd.observability.documents import Readiness
 from failoverd.observability.status_document import readiness_document
 from failoverd.probe.host import find_server
@@ -56,15 +62,20 @@ async def survey_without_daemon(name: str, configuration: Configuration) -> Surv
     """Probe and compare a cluster's nodes, and return the input of the readiness checks."""
     cluster = configuration.clusters[name]
     memory = await find_installations(name, cluster)
-    cluster = with_installations(cluster, memory)
-    policy, timing = to_policy(cluster, configuration.daemon), failover_timing(cluster)
+    section, own = with_installations(cluster, memory), configuration.daemon
+    known = Machine() if is_synchronous_written(section) else _journaled_state(name, own.state_dir)
+
+    def in_effect(view: ClusterView) -> Cluster:
+        return with_replication(section, own, is_managed=is_managed_by_default(known, view))
+
+    cluster = in_effect(ClusterView({}))
+    policy, timing = to_policy(cluster, own), failover_timing(cluster)
     nodes, redirects = nodes_of(name, cluster), redirect_targets(cluster)
     findings = ReadinessFindings()
     try:
         async with asyncio.TaskGroup() as group:
             probes = {key: group.create_task(_probe_node(key, node)) for key, node in nodes.items()}
             group.create_task(findings.try_rungs(nodes.values()))
-            own = configuration.daemon
             shared = group.create_task(seen_in_etcd(own, name))
             files = certificate_files(own, cluster)
             own_host = daemon_host_readiness(own.state_dir, files, in_daemon=False)
@@ -75,9 +86,9 @@ async def survey_without_daemon(name: str, configuration: Configuration) -> Surv
             )
             await findings.collect(nodes, policy, own_host, scope)
         findings.own = with_owners(findings.own, configuration, name)
-        machine = _machine_after_probes(
-            {key: probe.result() for key, probe in probes.items()}, policy, memory
-        )
+        results = {key: probe.result() for key, probe in probes.items()}
+        policy = to_policy(in_effect(ClusterView(results)), own)
+        machine = _machine_after_probes(results, policy, memory)
         await compare_nodes(nodes, findings, machine)
         context = context_of_machine(machine, policy, nodes, clock.monotonic, clock.boottime)
         context = replace(context, targets=redirects, cluster=name)
@@ -96,6 +107,13 @@ async def survey_without_daemon(name: str, configuration: Configuration) -> Surv
     survey = survey_of(findings, machine, clock.now(), policy, timing)
     survey = replace(survey, dead_man=None, shared=shared.result(), end_to_end=clients.result())
     return replace(survey, accepted_differences=tuple(cluster.accept_differences))
+
+
+def _journaled_state(name: str, state_dir: Path) -> Machine:
+    """Return the state from which a daemon would start. An unreadable journal counts as empty."""
+    with contextlib.suppress(JournalError, OSError), read_only(state_dir) as journal:
+        return journal.latest(name) or Machine()
+    return Machine()
 
 
 async def hanging_primaries(

@@ -16,10 +16,10 @@ from failoverd.config.document import Place
 from failoverd.config.files import etcd_tls, file_problem, read_token, server_tls
 from failoverd.config.policy import node_settings, password_file
 from failoverd.config.redirect_section import Dns, Haproxy, RedirectCommand
+from failoverd.config.replication import why_no_keeper
 from failoverd.config.section import Secret, Section
 from failoverd.config.sites import check_sites
 from failoverd.config.values import show_duration
-from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.facts.reserved_names import slot_name
 from failoverd.core.leadership import SHORTEST_TTL_S
 
@@ -128,25 +128,10 @@ def _check_synchronous(name: str, cluster: models.Cluster, daemon: Daemon) -> It
         yield (*at, "synchronous"), message
     if cluster.keeper is None:
         return
-    problems = {
-        "only acknowledges synchronous commits; write synchronous: strict or managed": (
-            cluster.synchronous == "unmanaged"
-        ),
-        "logs in as the replication role; write replication: {user: ...}": (
-            not cluster.replication.user
-        ),
-        "hands over its WAL by salvage; write failover: {salvage: true}": (
-            not cluster.failover.salvage
-        ),
-        "does not work with several daemons; write no keeper, or no daemon.leadership": (
-            daemon.leadership.kind != "none"
-        ),
-    }
-    yield from (
-        ((*at, "keeper"), f"the keeper {text}") for text, holds in problems.items() if holds
-    )
-    for node in filter(is_keeper, cluster.nodes):
-        yield (*at, "nodes", node), "this name is reserved for the keeper; write another name"
+    if cluster.synchronous == "unmanaged":
+        problem = "the keeper only acknowledges synchronous commits"
+        yield (*at, "keeper"), f"{problem}; write synchronous: strict or managed"
+    yield from (((*at, "keeper"), reason) for reason in why_no_keeper(cluster, daemon))
 
 
 def _check_health_ports(configuration: models.Configuration) -> Iterator[Problem]:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from failoverd.config import models
 from failoverd.config.daemon_section import Daemon
 from failoverd.config.document import Place
+from failoverd.config.replication import with_replication
 
 
 def check_sites(name: str, cluster: models.Cluster, daemon: Daemon) -> Iterator[tuple[Place, str]]:
@@ -21,8 +22,6 @@ def check_sites(name: str, cluster: models.Cluster, daemon: Daemon) -> Iterator[
             choices = " or ".join(known) or "no site"
             problem = f"no node is in this site (got {target.site}); write {choices}"
             yield (*at, "redirect", number, "site"), problem
-    if sites and cluster.keeper is not None and daemon.site is None:
-        yield (*at, "keeper"), "the keeper's site is unknown; write site: in the daemon section"
     if cluster.synchronous_from == "other_site" and (
         problem := _why_no_other_site(cluster, daemon)
     ):
@@ -33,7 +32,8 @@ def _why_no_other_site(cluster: models.Cluster, daemon: Daemon) -> str:
     if cluster.synchronous == "unmanaged":
         return "failoverd does not choose the synchronous standbys; write synchronous: managed"
     candidates = [node.site for node in cluster.nodes.values() if node.priority != "never"]
-    receivers = [*candidates, *([daemon.site] if cluster.keeper is not None else [])]
+    keeper = with_replication(cluster, daemon, is_managed=True).keeper
+    receivers = [*candidates, *([daemon.site] if keeper is not None else [])]
     wanted = cluster.synchronous_count if cluster.synchronous == "strict" else 1
     for site in candidates:
         if site is None:

@@ -9,9 +9,13 @@ from pathlib import Path
 from failoverd.config.daemon_section import Daemon
 from failoverd.config.models import Cluster
 from failoverd.config.policy import is_left_out, keeper_directory, to_policy, with_installations
+from failoverd.config.replication import is_synchronous_written, with_replication
 from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.facts.cluster import ClusterView
 from failoverd.core.facts.values import NodeName, TargetName
+from failoverd.core.failover.default_replication import is_managed_by_default
 from failoverd.core.policy import Policy
+from failoverd.core.state.machine import Machine
 from failoverd.daemon.connections import nodes_of, read_targets, redirect_targets
 from failoverd.daemon.keeper_orders import KeeperSetup, host_id
 from failoverd.daemon.poll_schedule import SharedResources
@@ -32,6 +36,14 @@ class ClusterSetup:
     application: Application | None = None
     keeper: KeeperSetup | None = None
     keeper_order_file: Path | None = None
+    unmanaged_policy: Policy | None = None
+    """The alternative to `policy`, if the configuration does not write `synchronous`."""
+
+    def policy_for(self, machine: Machine, view: ClusterView) -> Policy:
+        """Return the policy that is in effect for a step with these probe results."""
+        if self.unmanaged_policy is None or is_managed_by_default(machine, view):
+            return self.policy
+        return self.unmanaged_policy
 
 
 def cluster_setup(
@@ -46,19 +58,23 @@ def cluster_setup(
         node: replace(connection, is_left_out=is_left_out(section, node))
         for node, connection in nodes_of(name, completed, shared.lines).items()
     }
+    managed = with_replication(completed, daemon, is_managed=True)
     setup = ClusterSetup(
-        to_policy(completed, daemon),
+        to_policy(managed, daemon),
         nodes,
         redirect_targets(completed),
         read_targets(completed),
         application_of(completed),
         keeper_order_file=order_file(daemon.state_dir, name),
     )
-    if section.keeper is None:
+    if not is_synchronous_written(section):
+        policy = to_policy(with_replication(completed, daemon, is_managed=False), daemon)
+        setup = replace(setup, unmanaged_policy=replace(policy, awaits_conversion=True))
+    if managed.keeper is None:
         return setup
-    directory = keeper_directory(daemon, name, section.keeper)
+    directory = keeper_directory(daemon, name, managed.keeper)
     return replace(
         setup,
         policy=replace(setup.policy, keeper_host=host_id()),
-        keeper=KeeperSetup(directory, section.keeper.max_size, daemon.state_dir),
+        keeper=KeeperSetup(directory, managed.keeper.max_size, daemon.state_dir),
     )

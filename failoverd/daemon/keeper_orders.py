@@ -55,9 +55,9 @@ class KeeperOrders:
     def update(self) -> None:
         """Pass a changed order to the keeper, and now and then a password that may be new."""
         setup, machine, now = self._setup, self._watched.machine, clock.monotonic()
-        if setup is None:
-            if not self._due_at:  # The configuration is new.
-                self._due_at = now
+        if setup is None or not self._watched.policy.keeper:
+            if self._ordered is not None or not self._due_at:  # The policy is new.
+                self._ordered, self._due_at = None, now
                 self.process.order(None)
             return
         decision, groups = keeper_order(machine), standby_groups(machine, self._watched.policy)

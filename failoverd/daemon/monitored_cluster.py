@@ -13,6 +13,7 @@ from dataclasses import replace
 from failoverd import clock
 from failoverd.config.models import Cluster
 from failoverd.config.policy import certificate_files, failover_timing
+from failoverd.config.replication import with_replication
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import NodeReport
 from failoverd.core.policy import Mode, Policy
@@ -82,7 +83,7 @@ class MonitoredCluster:
         self.supervisor = Supervisor(
             name, setup, machine, leadership, self, services.shared, self._findings
         )
-        self.health = ClusterHealth(setup.policy, self._are_checks_current)
+        self.health = ClusterHealth(self.supervisor.policy, self._are_checks_current)
         inputs = ReadinessInputs(
             timing=lambda: failover_timing(self.section),
             accepted_differences=lambda: self.section.accept_differences,
@@ -142,7 +143,9 @@ class MonitoredCluster:
 
     async def _probe_own_host(self) -> DaemonHostReadiness:
         services, settings, supervisor = self._services, self._services.settings, self.supervisor
-        files = certificate_files(settings, self.section)
+        is_managed = supervisor.policy.synchronous_managed
+        section = with_replication(self.section, settings, is_managed=is_managed)
+        files = certificate_files(settings, section)
         readiness = await daemon_host_readiness(settings.state_dir, files, in_daemon=True)
         removed = await asyncio.to_thread(
             services.records.refresh, self.name, supervisor.machine, supervisor.policy
@@ -181,6 +184,7 @@ class MonitoredCluster:
         event, after, report = step.event, step.after, step.report
         if self._has_outdated_paths(after.memory):
             self.supervisor.reload(self.setup_for(self.section, after.memory))
+        services.records.follow(name, after)
         has_peers = services.settings.leadership.kind != "none"
         if has_peers and report.dropped_duties is not None:
             services.records.inherit(name, dropped_settings(report.dropped_duties))

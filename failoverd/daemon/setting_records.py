@@ -20,6 +20,8 @@ from failoverd import clock
 from failoverd.api.haproxy_agent import ports_of
 from failoverd.config.models import Configuration, HealthChecks
 from failoverd.config.policy import to_policy
+from failoverd.config.replication import with_replication
+from failoverd.core.failover.default_replication import is_new_cluster
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.readiness.leftovers import ClusterTraps, leftover_of, refusal_text
 from failoverd.core.readiness.maintained_setting import (
@@ -39,17 +41,19 @@ SETTLE_S = 10.0
 _SERVED_WHILE_OBSERVING = (SettingKind.KEEPER, SettingKind.HEALTH_CHECKS)
 _FORMAT = TypeAdapter(MaintainedSetting)
 
+Settings = dict[str, list[MaintainedSetting]]
 Removals = Mapping[str, list[MaintainedSetting]]
 """The settings that each cluster would lose."""
 
 
 class SettingRecords:
-    """The records of all clusters. Except for `inherit`, the methods use the disk, and block."""
+    """The records of all clusters. Except for `follow` and `inherit`, the methods use the disk."""
 
     def __init__(self, configuration: Configuration) -> None:
         self._directory = configuration.daemon.state_dir / RECORDS_DIRECTORY
         self._lock = threading.Lock()
         self._inherited: dict[str, list[MaintainedSetting]] = {}
+        self._is_managed: dict[str, bool] = {}
         self._unwritten: dict[tuple[str, str], MaintainedSetting] = {}
         """The records that could not be written, by cluster and key. `refresh` retries them."""
         self.update(configuration)
@@ -57,7 +61,8 @@ class SettingRecords:
     def update(self, configuration: Configuration, released: Collection[str] = ()) -> None:
         """Record a configuration that has taken effect. It lacks the `released` clusters."""
         with self._lock:
-            self._current = _settings_by_cluster(configuration)
+            self._configuration = configuration
+            self._current = self._settings_by_cluster(configuration)
             self._settled_at = clock.monotonic() + SETTLE_S
             self._unwritten.clear()
             for name in released:
@@ -66,6 +71,27 @@ class SettingRecords:
                 self._record(name, is_observing=cluster.failover.mode is Mode.OBSERVE)
             self.lingering_checks = dict(self._lingering_checks(configuration))
             """The removed health checks that are still answered, because a balancer may poll."""
+
+    def follow(self, cluster: str, machine: Machine) -> None:
+        """Note whether failoverd manages the cluster's replication, which its file may not say."""
+        self._is_managed[cluster] = machine.manages_sync_standbys and not is_new_cluster(machine)
+
+    def _settings_by_cluster(self, configuration: Configuration) -> Settings:
+        return {name: self._settings_of(name, configuration) for name in configuration.clusters}
+
+    def _settings_of(self, name: str, configuration: Configuration) -> list[MaintainedSetting]:
+        daemon, is_managed = configuration.daemon, self._is_managed.get(name, False)
+        cluster = with_replication(configuration.clusters[name], daemon, is_managed=is_managed)
+        return list(maintained_settings(name, cluster, daemon))
+
+    def _record_defaults(self, name: str) -> None:
+        """Record the settings that have come into effect without a change of the configuration."""
+        cluster = self._configuration.clusters.get(name)
+        if cluster is None:
+            return
+        if (settings := self._settings_of(name, self._configuration)) != self._current[name]:
+            self._current[name] = settings
+            self._record(name, is_observing=cluster.failover.mode is Mode.OBSERVE)
 
     def _record(self, cluster: str, *, is_observing: bool) -> None:
         recorded, current = self._read(cluster), self._current[cluster]
@@ -92,8 +118,10 @@ class SettingRecords:
 
     def removals(self, configuration: Configuration) -> Removals:
         """Return the recorded settings that are in effect, and that a new configuration lacks."""
-        wanted = _settings_by_cluster(configuration)
+        wanted = self._settings_by_cluster(configuration)
         with self._lock:
+            for name in self._configuration.clusters:
+                self._record_defaults(name)
             return {
                 name: [
                     old.without(wanted.get(name, ()))
@@ -112,7 +140,9 @@ class SettingRecords:
         self, cluster: str, machine: Machine, policy: Policy
     ) -> tuple[MaintainedSetting, ...]:
         """Return the cluster's removed settings, after forgetting those that have left nothing."""
+        self.follow(cluster, machine)
         with self._lock:
+            self._record_defaults(cluster)
             for setting in [s for (name, _), s in self._unwritten.items() if name == cluster]:
                 self._write(cluster, setting)
             for setting in self._inherited.pop(cluster, ()):
@@ -197,13 +227,6 @@ def why_not_dropped(
             clusters.append(ClusterTraps(name, traps, machine.paused_by is not None, stays))
     has_several = len({*before.clusters, *after.clusters}) > 1
     return refusal_text(clusters, names_clusters=has_several) if clusters else None
-
-
-def _settings_by_cluster(configuration: Configuration) -> dict[str, list[MaintainedSetting]]:
-    return {
-        name: list(maintained_settings(name, cluster, configuration.daemon))
-        for name, cluster in configuration.clusters.items()
-    }
 
 
 def _is_among(setting: MaintainedSetting, others: Iterable[MaintainedSetting]) -> bool:

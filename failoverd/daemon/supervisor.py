@@ -124,7 +124,8 @@ class Supervisor:
     ) -> None:
         """Build the supervisor. `findings` returns the results of the latest readiness probes."""
         self.name = name
-        self.policy, self.nodes, self._targets = setup.policy, setup.nodes, setup.targets
+        self._setup, self.nodes, self._targets = setup, setup.nodes, setup.targets
+        self.policy = setup.policy_for(machine, machine.view)
         self.leadership = leadership
         self._target_probes = TargetLooks(self.effect_context)
         self._readers = setup.readers
@@ -214,9 +215,8 @@ class Supervisor:
             pending, self._pending_setup = self._pending_setup, None
             if pending is not None:
                 await self._close_connections()
-                self.policy, self.nodes, self._targets = (
-                    pending.policy, pending.nodes, pending.targets,
-                )  # fmt: skip
+                self._setup, self.nodes, self._targets = pending, pending.nodes, pending.targets
+                self._choose_policy(self.machine.view)
                 self._readers, self._application = pending.readers, pending.application
                 self._keeper.reconfigure(pending.keeper)
                 self.replication_password.expire_stamp()
@@ -250,6 +250,9 @@ class Supervisor:
             event = self._queue.get_nowait()
             if isinstance(event, _SubmittedCommand) and not event.answer.done():
                 event.answer.set_result(WATCHED_NO_MORE)
+
+    def _choose_policy(self, view: ClusterView) -> None:
+        self.policy = self._setup.policy_for(self.machine, view)
 
     def _pass_on_connections(self) -> None:
         """Prepare a pending reload. Cancelling the old calls first would end their connections."""
@@ -328,6 +331,7 @@ class Supervisor:
             return
         newest = self.machine if shared is None else newer_machine(shared, self.machine)
         self._journaled.lead(take_over_machine(newest, self.machine, clock.monotonic()))
+        self._choose_policy(self.machine.view)
         self._journaled.wake_at = clock.monotonic()
         self._effects.begin(group, self._journaled.resume(self.policy))
         self._polling.poll_all_nodes()
@@ -340,6 +344,7 @@ class Supervisor:
         self._journaled.follow(
             self.machine if shared is None else follower_machine(shared, self.machine, now)
         )
+        self._choose_policy(self.machine.view)
 
     async def _let_go(self, group: asyncio.TaskGroup) -> None:
         """On shutdown, disarm the dead-man switch and restore the full list of receivers."""
@@ -398,11 +403,10 @@ class Supervisor:
 
         Return False if the decision was not journaled or not applied.
         """
-        primary, was_starting = (
-            self.machine.memory.primary,
-            isinstance(self.machine.state, Starting),
-        )
-        was_redirecting = self.machine.is_redirecting
+        primary, was_redirecting = self.machine.memory.primary, self.machine.is_redirecting
+        was_starting = isinstance(self.machine.state, Starting)
+        # The step that first sees an operator's own setting must already leave it alone.
+        self._choose_policy(event.view if isinstance(event, Observed) else self.machine.view)
         turn = self._journaled.turn(event, clock.now(), self.policy)
         done, written = False, None
         while True:
@@ -427,9 +431,7 @@ class Supervisor:
                     self._effects.begin(group, request)
         if not done:
             self._keeper.update()  # Commits may wait for it, even if the journal cannot be written.
-        self.stepped_at = clock.monotonic()
-        self.read_routing.stepped()
-        self.end_to_end.stepped()
+        self._note_end_of_turn()
         if has_new_primary := done and primary != self.machine.memory.primary:
             self._polling.poll_all_nodes()
         if (has_new_primary or was_redirecting) and not self.machine.is_redirecting:
@@ -442,6 +444,11 @@ class Supervisor:
             self._target_probes.expect_redirect(is_expected=is_fencing_lost_host(self.machine))
             self._effects.begin_ahead(group, effects_ahead(self.machine, self.policy))
         return done
+
+    def _note_end_of_turn(self) -> None:
+        self.stepped_at = clock.monotonic()
+        self.read_routing.stepped()
+        self.end_to_end.stepped()
 
     async def _write_records(self, records: tuple[Record, ...]) -> JournalWritten:
         failing = self._journaled.journal_failing

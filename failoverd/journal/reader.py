@@ -7,7 +7,8 @@ from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from typing import TypeVar
 
-from failoverd.journal import database_file
+from failoverd.core.state.machine import Machine
+from failoverd.journal import database_file, schema
 from failoverd.journal.errors import JournalCorrupt
 from failoverd.journal.queries import History
 from failoverd.journal.records import FalseAlarm, Record, TimedEntry
@@ -22,6 +23,11 @@ class JournalReader:
         self.path = history.path
         self.directory = history.path.parent
         self._history = history
+
+    def latest(self, cluster: str) -> Machine | None:
+        """Return the last journaled cluster state, without its probe results, or None."""
+        rows = self._history.select("SELECT * FROM machines")
+        return schema.decode_machine(schema.machines_of(rows, self.path).get(cluster), self.path)
 
     def entries(self, cluster: str, epoch: int) -> tuple[TimedEntry, ...]:
         """Return an incident's entries from the newest journal file that has the incident."""

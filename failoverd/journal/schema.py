@@ -14,8 +14,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from failoverd.journal.codec import VERSION
-from failoverd.journal.errors import corrupt
+from failoverd.core.state.machine import Machine
+from failoverd.journal.codec import VERSION, loads
+from failoverd.journal.errors import corrupt, decoding
 
 SCHEMA_VERSION = 9
 """The version of the journal's format.
@@ -104,6 +105,13 @@ def machines_of(rows: Sequence[tuple[Any, ...]], path: Path) -> dict[str, Machin
             why = f"the checksum of the stored state of cluster {cluster} is wrong"
             raise corrupt(path, why)
     return machines
+
+
+def decode_machine(row: MachineRow | None, path: Path) -> Machine | None:
+    if row is None:
+        return None
+    with decoding(path, f"the state of cluster {row.cluster}", row.version):
+        return loads(Machine, row.machine)
 
 
 @contextlib.contextmanager

@@ -25,12 +25,11 @@ from failoverd.core.facts.cluster import ClusterView
 from failoverd.core.reporting.journal_entry import JournalEntry
 from failoverd.core.state.machine import Machine
 from failoverd.journal import database_file, inserts, schema, state_directory
-from failoverd.journal.codec import RecordError, loads
+from failoverd.journal.codec import RecordError
 from failoverd.journal.errors import (
     JournalCorrupt,
     JournalError,
     JournalFailed,
-    decoding,
     is_corrupt,
 )
 from failoverd.journal.pruning import Bounds, check_some, let_go, make_room
@@ -272,12 +271,7 @@ class Journal(JournalReader):
 
     def latest(self, cluster: str) -> Machine | None:
         """Return the last journaled cluster state, without its probe results, or None."""
-        row = self._machines.get(cluster)
-        if row is None:
-            return None
-        where = f"the state of cluster {cluster}"
-        with decoding(self.path, where, row.version):
-            return loads(Machine, row.machine)
+        return schema.decode_machine(self._machines.get(cluster), self.path)
 
     def age_of_latest_s(self, cluster: str, now: float) -> float | None:
         """Return the seconds since the cluster state was last journaled, or None if never."""

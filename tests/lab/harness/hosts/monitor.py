@@ -203,6 +203,7 @@ class Monitor(Host):
 
         Each keyword is a section that is merged into the cluster's defaults, for example
         `failover={"cooldown": "0s"}`. `daemon` is merged into the daemon section in the same way.
+        The servers' own replication is left `unmanaged`, unless `synchronous=None` omits that key.
         `more` maps the names of additional clusters to their servers; they get the same sections.
 
         The settings for automatic recovery are then added, as `failoverd setup` adds them.
@@ -405,6 +406,7 @@ def _cluster(nodes: Iterable[DatabaseHost]) -> dict[str, Any]:
             "key_file": "/etc/failoverd/id_ed25519",
             "known_hosts": "/etc/failoverd/known_hosts",
         },
+        "synchronous": "unmanaged",
     }
 
 
