@@ -7,7 +7,7 @@ from datetime import datetime
 from failoverd.core.facts.values import WallTime
 from failoverd.observability.documents import FaultCoverage, Status
 from failoverd.observability.incident_text import WELL, account, duration_clause
-from failoverd.text import span
+from failoverd.text import listed, span
 
 RECENT_S = 7 * 86400.0
 """How long the status summary keeps mentioning the last failover after it has ended."""
@@ -118,9 +118,33 @@ def _forecast(status: Status) -> str:
     if _is_pause_the_obstacle(status):  # The first line and the details describe the pause.
         return f"If {primary} crashed or its host were lost, no standby would take over."
     crash, host_loss = (_response(status["coverage"][fault]) for fault in ("crash", "host_loss"))
+    responses = f"If {primary} crashed, {crash}. If its host were lost, {host_loss}."
     if crash == host_loss:
-        return f"If {primary} crashed or its host were lost, {crash}."
-    return f"If {primary} crashed, {crash}. If its host were lost, {host_loss}."
+        responses = f"If {primary} crashed or its host were lost, {crash}."
+    return f"{responses} {_loss_forecast(status)}".rstrip()
+
+
+def _loss_forecast(status: Status) -> str:
+    """Say whether a failover can lose commits, or return "" if neither is certain."""
+    synchronous = status.get("synchronous")
+    if synchronous is None or len(status["nodes"]) < 2:
+        return ""
+    if not synchronous["in_force"]:
+        # Otherwise the first line names the gap, and no failover loses a commit unasked.
+        return "A failover can lose commits." if synchronous["mode"] == "unmanaged" else ""
+    if all(fault["action"] != "failover" for fault in status["coverage"].values()):
+        return ""
+    if bypasses := synchronous["bypasses"]:
+        return f"A failover can lose commits of {listed(bypasses)}."
+    return "" if _relies_on_doubtful_keeper(status) else "A failover would lose no commit."
+
+
+def _relies_on_doubtful_keeper(status: Status) -> bool:
+    """Return whether a keeper acknowledges commits despite a hazard, such as a shared host."""
+    keeper, readiness = status["keeper"], status.get("readiness")
+    if not keeper or keeper["stopped"] or not readiness:
+        return False
+    return any(check["check"] == "keeper" and check.get("hazard") for check in readiness["checks"])
 
 
 def _is_pause_the_obstacle(status: Status) -> bool:

@@ -43,7 +43,7 @@ def test_cluster_as_installed_covers_both_faults():
     cluster = reported()
     assert cluster.status()["headline"] == (
         "All is well: pg1 is the primary.",
-        "If pg1 crashed or its host were lost, pg2 would take over.",
+        "If pg1 crashed or its host were lost, pg2 would take over. A failover can lose commits.",
     )
     assert cluster.metric("covered", fault="host_loss") == 1
     assert cluster.status()["nodes"]["pg1"]["start_gate"] == "closed"
@@ -53,7 +53,7 @@ def test_cluster_without_host_loss_fencing_is_healthy_but_shows_the_gap():
     cluster = reported(PAIR)
     now, forecast = cluster.status()["headline"]
     assert now.startswith("All is well")
-    assert forecast.endswith("fencing.ladder has no dead-man switch or fence agent.")
+    assert "fencing.ladder has no dead-man switch or fence agent. " in forecast
     assert cluster.metric("covered", fault="host_loss") == 0
     assert cluster.metric("coverage_configured", fault="host_loss") == 0
 

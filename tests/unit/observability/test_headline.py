@@ -6,14 +6,24 @@ from dataclasses import replace
 
 import pytest
 
+from failoverd.core.facts.cluster import SyncBypass
+from failoverd.core.facts.values import WallTime
+from failoverd.core.readiness import decisions
+from failoverd.core.readiness.fixes import here
+from failoverd.core.readiness.survey import warns
 from failoverd.core.state.events import OperatorPause
+from failoverd.observability.headline import headline
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.node_table import node_state
-from failoverd.observability.status_document import status_document
+from failoverd.observability.status_document import readiness_document, status_document
 from failoverd.observability.status_notes import node_notes
-from tests.support.builders import PG1, PG2, host
+from tests.support.builders import PAIR, PG1, PG2, host
+from tests.support.keeper import WITH_KEEPER
 from tests.support.scripted_failover import Story, failover, well
+from tests.support.strict_pair import STRICT, StrictPair
 from tests.support.unattended import down_primary, healthy_cluster, standby
+
+MANAGED = replace(STRICT, synchronous_strict=False)
 
 
 def headline_of(story, *, after_s=0.0):
@@ -29,6 +39,47 @@ def test_healthy_headline_names_primary_and_candidate():
     now, forecast = headline_of(Story().all_well())
     assert now == "All is well: pg1 is the primary."
     assert forecast.startswith("If pg1 crashed, pg2 would take over. If its host were lost, no ")
+
+
+def test_forecast_of_an_asynchronous_cluster_says_that_commits_can_be_lost():
+    assert headline_of(Story().all_well())[1].endswith(". A failover can lose commits.")
+
+
+def second_line(policy=STRICT, **of_primary):
+    return StrictPair(policy).runs(5, **of_primary).status["headline"][1]
+
+
+@pytest.mark.parametrize(
+    ("policy", "setting"),
+    [
+        (STRICT, WITH_KEEPER),
+        (MANAGED, WITH_KEEPER),
+        (PAIR, "pg2"),
+    ],
+    ids=["strict", "managed", "own_setting"],
+)
+def test_forecast_of_a_protected_cluster_says_that_no_commit_is_lost(policy, setting):
+    assert second_line(policy, sync=setting).endswith(". A failover would lose no commit.")
+
+
+def test_forecast_promises_nothing_before_the_guarantee_is_verified():
+    assert "lose" not in second_line(may_skip_wait=True)
+    unverified = second_line(PAIR, sync="pg2", may_skip_wait=True)
+    assert unverified.endswith(". A failover can lose commits.")
+
+
+def test_forecast_names_the_roles_whose_commits_do_not_wait():
+    line = second_line(sync_bypasses=(SyncBypass("loader", "", "off"),))
+    assert line.endswith("can lose commits of the role loader (synchronous_commit = off).")
+
+
+def test_forecast_promises_nothing_while_the_keeper_shares_a_nodes_host():
+    status = StrictPair().runs(5).status
+    check = warns(decisions.KEEPER_ON_NODE, "it runs on pg1", here("move it"))
+    status["readiness"] = readiness_document((replace(check, name="keeper"),), (), 0.0)
+    (_, forecast), _ = headline(status, WallTime(0.0))
+    assert "pg2 would take over" in forecast
+    assert "lose" not in forecast
 
 
 @pytest.mark.parametrize(
