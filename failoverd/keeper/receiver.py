@@ -56,6 +56,10 @@ class _OrderChanged(Exception):  # noqa: N818 - not an error
     """The daemon has named another server or directory, or none."""
 
 
+class _Overtaken(Exception):  # noqa: N818 - not an error
+    """The standbys have the WAL that is arriving, so a new stream can begin later."""
+
+
 class _NotStreaming(Exception):  # noqa: N818 - named after the state
     def __init__(self, state: KeeperState, detail: str, retry_s: float = 0.0) -> None:
         super().__init__(detail)
@@ -129,7 +133,7 @@ class Keeper:
         return 0.0
 
     def _follow(self, source: Source, store: Store) -> None:
-        """Stream until that fails. Return if the keeper must log in again under a new name."""
+        """Stream until that fails. Return if the keeper must log in again at once."""
         self._tend_store(store)
         if _is_current(store, source):
             with self._store_errors():
@@ -144,6 +148,10 @@ class Keeper:
                     is_aligned = self._align_store(store, server, name)
                 if is_aligned:
                     self._stream(connection, server, store)
+        except _Overtaken:
+            # This repeats throughout a bulk load, and is no change of state. A WAL sender could
+            # begin another stream, but a new login also discards the WAL that is on its way.
+            return
         except ServerError as error:
             retry_s = 0 if error.sqlstate in (CANNOT_CONNECT_NOW, SHUT_DOWN) else REFUSED_RETRY_S
             raise _NotStreaming(KeeperState.CONNECTING, str(error), retry_s) from None
@@ -160,20 +168,31 @@ class Keeper:
 
     def _align_store(self, store: Store, server: ServerIdentity, name: str) -> bool:
         """Bring the store in line with the server's history. Return False if that cost the name."""
-        keep_from, old_name = self._order.keep_from, store.name
-        needed_from = server.flushed if keep_from is None else min(keep_from, server.flushed)
+        old_name, standby_end = store.name, self._standby_end(server.flushed)
         if store.layout is None:
-            store.begin(server.layout, needed_from, server.flushed)
+            store.begin(server.layout, standby_end, server.flushed)
         elif fork := store.layout.fork_from(server.layout):
             store.follow_timeline(server.layout, fork)
         elif store.layout != server.layout or store.end > server.flushed:
             store.abandon()
         if store.layout is None or store.name != old_name:
             return False
-        if keep_from is not None and server.layout.segment_of(needed_from) > store.end:
-            store.skip_to(needed_from)
+        if self._is_overtaken(store, server.flushed):
+            store.skip_to(store.needed_from(standby_end))
         store.resume(name)
         return True
+
+    def _standby_end(self, server_end: int) -> int:
+        """Return the position before which the keeper need not hold the server's WAL."""
+        keep_from = self._order.keep_from
+        return server_end if keep_from is None else min(keep_from, server_end)
+
+    def _is_overtaken(self, store: Store, server_end: int) -> bool:
+        """Return whether the standbys need no WAL from the keeper's current segment."""
+        keep_from = self._order.keep_from
+        if keep_from is None or keep_from <= store.end:
+            return False
+        return store.ends_before_segment_of(store.needed_from(min(keep_from, server_end)))
 
     def _stream(
         self, connection: ReplicationConnection, server: ServerIdentity, store: Store
@@ -193,18 +212,25 @@ class Keeper:
         except ServerError as error:
             if error.sqlstate != WAL_REMOVED:
                 raise
-            if self._order.keep_from is not None:
+            self._pass_removed_wal(store, server.flushed)
+            raise _NotStreaming(KeeperState.CONNECTING, str(error)) from None
+
+    def _pass_removed_wal(self, store: Store, server_end: int) -> None:
+        """Continue after WAL that the server has removed, unless a standby needs that WAL.
+
+        The name stays, because commits would otherwise wait for the daemon.
+        """
+        standby_end = self._standby_end(server_end)
+        with self._store_errors():
+            if store.ends_before_segment_of(standby_end):
+                store.skip_to(standby_end)
+            elif self._order.keep_from is None:
+                store.trim(standby_end)
+            else:
                 detail = (
                     f"the primary has removed its WAL at {Lsn(store.end)}, which no standby has"
                 )
-                raise _NotStreaming(KeeperState.GAP, detail, REFUSED_RETRY_S) from None
-            # No standby could use that WAL. Under a new name, commits would wait for the daemon.
-            with self._store_errors():
-                if server.layout.segment_of(server.flushed) > store.end:
-                    store.skip_to(server.flushed)
-                else:
-                    store.trim(server.flushed)
-            raise _NotStreaming(KeeperState.CONNECTING, str(error)) from None
+                raise _NotStreaming(KeeperState.GAP, detail, REFUSED_RETRY_S)
 
     def _receive(
         self, connection: ReplicationConnection, position: int, server_end: int, store: Store
@@ -226,6 +252,9 @@ class Keeper:
             except EOFError:
                 self._flush(store)
                 return position
+            if self._is_overtaken(store, server_end):
+                self._flush(store)
+                raise _Overtaken
             is_batching = (
                 position < server_end and 0 < position - flushed < MOST_UNFLUSHED_BYTES // 2
             )

@@ -201,6 +201,9 @@ class Store:
         self.layout = layout
         self._write_identity()
 
+    def ends_before_segment_of(self, position: int) -> bool:
+        return self.layout is not None and self.layout.segment_of(position) > self.end
+
     def skip_to(self, position: int) -> None:
         """Drop all WAL, and continue at the later segment that contains `position`."""
         assert self.layout is not None
@@ -344,15 +347,20 @@ class Store:
         else:
             raise StoreFull(f"the disk of {self.directory.path} is nearly full")
 
-    def release(self, standby_end: int) -> None:
-        """Release the WAL that the standbys have, except for the start of an unfinished record.
+    def needed_from(self, standby_end: int) -> int:
+        """Return from where a standby may need WAL, allowing for an unfinished record.
 
         A standby that has restarted reports only its last complete record, and a failover must be
         able to append to that.
         """
+        assert self.layout is not None
+        return max(0, standby_end - self.layout.segment_bytes // 16)
+
+    def release(self, standby_end: int) -> None:
+        """Release the WAL that the standbys no longer need."""
         if self.layout is None:
             return
-        self.trim(max(0, standby_end - self.layout.segment_bytes // 16))
+        self.trim(self.needed_from(standby_end))
         # The primary need not have kept an earlier segment than the standbys'.
         retained_from = self.layout.segment_of(min(standby_end, self.flushed))
         self.repeat_from = max(self.repeat_from, retained_from)

@@ -369,6 +369,8 @@ class KeeperStatus(TypedDict):
     start: str | None
     end: str | None
     outlives_daemon: NotRequired[bool]
+    lag_bytes: NotRequired[int | None]
+    """The primary's WAL that the keeper has not flushed, or None if that is unknown."""
     exclusive_bytes: int
     """The WAL that the keeper has and no standby is known to have."""
     used_bytes: int

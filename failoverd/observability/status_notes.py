@@ -20,8 +20,10 @@ def keeper_line(status: Status) -> str:
     # A keeper that has just started has not measured its room yet.
     is_measured = keeper["room_bytes"] or keeper["state"] == KeeperState.FULL
     room = f", room for {size(keeper['room_bytes'])}" if is_measured else ""
+    lag_bytes = keeper.get("lag_bytes")
+    lag = "" if lag_bytes is None else f" {size(lag_bytes)} behind the primary,"
     line = (
-        f"{capital(keeper['sentence'])}: {size(keeper['exclusive_bytes'])} not on a standby,"
+        f"{capital(keeper['sentence'])}:{lag} {size(keeper['exclusive_bytes'])} not on a standby,"
         f" {size(keeper['used_bytes'])} used{room}."
     )
     return f"{line} To fix: {keeper['fix']}" if keeper["fix"] else line

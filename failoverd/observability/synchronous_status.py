@@ -49,6 +49,7 @@ def keeper_status(machine: Machine, policy: Policy, ongoing: Ongoing) -> KeeperS
         "outlives_daemon": report.outlives_daemon,
         "start": None if report.wal is None else str(report.wal.start),
         "end": None if report.wal is None else str(report.wal.end),
+        "lag_bytes": synchronous.keeper_lag_bytes(machine),
         "exclusive_bytes": synchronous.exclusive_bytes(machine, policy),
         "used_bytes": report.used_bytes,
         "room_bytes": report.room_bytes,

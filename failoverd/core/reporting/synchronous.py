@@ -29,6 +29,19 @@ def keeper_report(machine: Machine, policy: Policy) -> KeeperReport | None:
     return (machine.keeper_seen or NOT_STARTED) if policy.keeper else None
 
 
+def keeper_lag_bytes(machine: Machine) -> int | None:
+    """Return how much of the primary's WAL the keeper lacks, or None if that is unknown.
+
+    The primary's row comes first, because the keeper's own report can be a second older.
+    """
+    primary, wal = machine.view.server(machine.memory.primary), observed_keeper(machine)
+    if primary is None or primary.written_lsn is None or wal is None:
+        return None
+    rows = (row for row in primary.senders if row.application_name == wal.name)
+    end = max([wal.end, *(row.flush_lsn for row in rows if row.flush_lsn is not None)])
+    return max(0, primary.written_lsn - end)
+
+
 def exclusive_bytes(machine: Machine, policy: Policy) -> int:
     """Return how much of the keeper's WAL no standby is known to have."""
     machine = with_presumed_primary(machine, policy)

@@ -22,7 +22,8 @@ from failoverd.core.state.events import (
 )
 from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.jobs import Job, NodeJob
-from tests.support.builders import HERE, PAIR, PG1, PG2, cut_off, hung, sender
+from tests.support.builders import HERE, PAIR, PG1, PG2, cut_off, healthy, hung, sender, streaming
+from tests.support.keeper import WITH_KEEPER, keeper_row
 from tests.support.metrics import MetricsPage, served
 from tests.support.strict_pair import FULL, MB, NAME, STRICT, StrictPair, keeper
 
@@ -37,7 +38,10 @@ def test_healthy_pair_has_one_line_for_keeper():
     pair = StrictPair().runs()
     assert pair.screen.startswith("main: All is well")
     assert [line for line in pair.screen.splitlines() if "keeper" in line] == [
-        "  The keeper is streaming: 0 bytes not on a standby, 32 MB used, room for 4 GB."
+        (
+            "  The keeper is streaming: 0 bytes behind the primary, 0 bytes not on a standby,"
+            " 32 MB used, room for 4 GB."
+        )
     ]
     status = json.loads(json.dumps(pair.status))
     assert (status["synchronous"]["mode"], status["synchronous"]["in_force"]) == ("strict", True)
@@ -58,6 +62,15 @@ def test_lost_former_primary_leaves_one_copy_but_an_absent_standby_does_not():
     machine = pair.machine.with_job(PG2, NodeJob(Job.OWED_GUARD, pair.machine.epoch))
     pair.machine = replace(machine, memory=replace(machine.memory, standby_timelines={}))
     assert "one usable copy of the data, on pg1. To add another: failoverd add HOST" in pair.screen
+
+
+def test_keeper_line_shows_lag_by_the_later_of_its_report_and_its_row():
+    pair = StrictPair().runs()
+    for row_lag, lag in (100, 100), (400, 302):
+        rows = sender(PG2, "quorum", HERE + 302 * MB), keeper_row(HERE + (302 - row_lag) * MB)
+        pair.sees(healthy(HERE + 302 * MB, sync=WITH_KEEPER, senders=rows), streaming())
+        assert f"The keeper is streaming: {lag} MB behind the primary," in pair.screen
+    assert pair.sees(hung(), streaming()).status["keeper"]["lag_bytes"] is None
 
 
 def test_wal_beyond_absent_standby_is_exclusive():
