@@ -12,6 +12,7 @@ from typing import TypeVar
 from failoverd.core.facts.cluster import (
     ClusterView,
     ControlState,
+    GateState,
     Guard,
     HostFacts,
     HostReport,
@@ -54,6 +55,8 @@ PG1, PG2, PG3 = (NodeName(name) for name in ("pg1", "pg2", "pg3"))
 HOSTS = {PG1: "192.0.2.11", PG2: "192.0.2.12", PG3: "192.0.2.13"}
 PAIR = Policy(nodes={name: NodePolicy(HOSTS[name]) for name in (PG1, PG2)})
 TRIO = Policy(nodes={name: NodePolicy(HOSTS[name]) for name in (PG1, PG2, PG3)})
+PAIR_WITHOUT_RESTARTS = replace(PAIR, restart=False)
+"""With this policy, a crashed primary that no standby may replace stays down."""
 SYSTEM = SystemIdentifier("7000000000000000001")
 HERE = 0x5000000
 """The end of the primary's WAL."""
@@ -96,6 +99,7 @@ def host(
     checkpoint: int = HERE - 1000,
     timeline: int = 1,
 ) -> HostReport:
+    """Describe a host with the current host program and no start gate."""
     facts = HostFacts(
         seen_at=Instant(at),
         boot_id=boot,
@@ -113,6 +117,10 @@ def host(
         guard=guard,
         guard_epoch=None,
         epoch=Epoch(epoch),
+        is_epoch_owned=bool(epoch),
+        start_gate=GateState.NONE,
+        recorded_timeline=Timeline(0),
+        wal_timeline=Timeline(0),
     )
     return HostReport(look(Outcome.OK, at), facts, look(socket, at))
 
@@ -216,6 +224,21 @@ def frozen_elsewhere(name: NodeName, at: float) -> NodeReport:
     assert seen.server is not None
     facts = replace(seen.server, primary_slot_name="failoverd_frozen_7")
     return replace(seen, server=facts, last_server=facts)
+
+
+def older(node: NodeIs) -> NodeIs:
+    """Wrap a builder so that its host has a program from before start gates and leases."""
+
+    def build(name: NodeName, at: float) -> NodeReport:
+        seen = node(name, at)
+        assert seen.host.facts is not None
+        facts = replace(
+            seen.host.facts, start_gate=GateState.UNSUPPORTED, is_epoch_owned=None,
+            recorded_timeline=None, wal_timeline=None,
+        )  # fmt: skip
+        return replace(seen, host=replace(seen.host, facts=facts))
+
+    return build
 
 
 def sender(node: NodeName, sync: str = "async", lsn: int = HERE, *, name: str = "") -> Sender:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from failoverd.core.facts.cluster import (
     ClusterView,
     ControlState,
+    GateState,
     Guard,
     HostFacts,
     HostReport,
@@ -136,6 +137,10 @@ def host(at: float, *, running: bool) -> HostReport:
         guard=Guard.NONE,
         guard_epoch=None,
         epoch=Epoch(0),
+        is_epoch_owned=False,
+        start_gate=GateState.NONE,
+        recorded_timeline=Timeline(0),
+        wal_timeline=Timeline(0),
     )
     return HostReport(look(Outcome.OK, at), facts)
 

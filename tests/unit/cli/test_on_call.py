@@ -102,7 +102,7 @@ def host_lost():
 
 
 def standby_far_behind():
-    daemon = watching(replace(OURS, salvage=False))
+    daemon = watching(replace(OURS, salvage=False, restart=False))
     for second in range(3):
         daemon.sees(healthy(HERE + second * 50 * MEGABYTE), FOLLOWS)
     return dies(daemon)
@@ -196,6 +196,7 @@ def it_is_being_moved():
 
 def died_again():
     daemon = failed_over().sees(streaming(upstream=HOSTS[PG2], timeline=2), NEW_PRIMARY)
+    daemon.policy = replace(daemon.policy, restart=False)
     left = streaming(upstream_host=HOSTS[PG2], timeline=2, receiver=None)
     return daemon.sees(left, dead(timeline=2)).sees(left, dead(timeline=2))
 

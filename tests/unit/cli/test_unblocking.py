@@ -28,6 +28,7 @@ from tests.support.builders import (
     FAILED,
     HERE,
     PAIR,
+    PAIR_WITHOUT_RESTARTS,
     PG1,
     PG2,
     WORDS,
@@ -66,7 +67,7 @@ def busy_host_gone():
 
 def crashed_where(**changes):
     """The primary crashes after these changes to the machine and its memory."""
-    daemon = watching()
+    daemon = watching(PAIR_WITHOUT_RESTARTS)
     memory = replace(daemon.machine.memory, **changes.pop("memory", {}))
     daemon.machine = replace(daemon.machine, memory=memory, **changes)
     return seen(dead(), cut_off(), daemon)
@@ -82,6 +83,7 @@ def lacks_much():
     disk = NotSalvaged(WORDS, end)
     daemon = salvaging().answered(Salvage, disk)
     daemon.answered(Unfence, Unfenced(WORDS)).answered(Thaw, Thawed(WORDS))
+    daemon.policy = PAIR_WITHOUT_RESTARTS
     return Cluster(daemon, dead(), cut_off(), disk)
 
 

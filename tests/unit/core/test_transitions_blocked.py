@@ -14,6 +14,7 @@ from failoverd.core.state.states import Blocked, BlockReason, Fencing, Reverting
 from tests.support.builders import (
     FAILED,
     PAIR,
+    PAIR_WITHOUT_RESTARTS,
     PG1,
     Daemon,
     cut_off,
@@ -58,7 +59,7 @@ def test_probe_from_before_block_is_ignored():
         (says(Outcome.MISCONFIGURED), streaming(), Blocked),
         (says(Outcome.SHUTTING_DOWN), streaming(), Blocked),
         (says(Outcome.STARTING_UP), streaming(), Blocked),
-        (dead(boot="another"), cut_off(), Blocked),
+        (dead(boot="another"), cut_off(), Reverting),
         (hung(), QUIET, Fencing),
         (dead(ControlState.SHUT_DOWN), cut_off(), Fencing),
         (held_down, cut_off(), Fencing),
@@ -159,7 +160,7 @@ def test_time_spent_blocked_does_not_count_towards_recovery_limit():
 
 
 def test_cooldown_ends_on_expiry_or_ack():
-    daemon = watching()
+    daemon = watching(PAIR_WITHOUT_RESTARTS)
     daemon.machine = replace(daemon.machine, last_confirmed=daemon.now.wall)
     daemon.sees(dead(), cut_off()).sees(dead(), cut_off())
     assert isinstance(daemon.state, Blocked)

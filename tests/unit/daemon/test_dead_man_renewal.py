@@ -96,7 +96,7 @@ class ScriptedSession:
 
     async def run(self, script, *, timeout_s):
         verb, epoch, sent = script.split("'")[1].split()
-        assert (verb, epoch) == ("failoverd_renews", "1")
+        assert (verb, epoch) == ("failoverd_renews", "0")
         self.renewals.append(int(sent))
         return SqlAnswer(look(Outcome.OK, virtual_now()))
 

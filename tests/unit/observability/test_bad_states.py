@@ -25,7 +25,7 @@ from failoverd.observability.node_table import node_columns, node_row
 from failoverd.observability.recent_samples import RecentHours
 from tests.support.builders import HERE, PAIR, PG1, PG2, gone, healthy, sender, streaming
 from tests.support.reported import reported
-from tests.support.unattended import detached_standby, primary, standby
+from tests.support.unattended import detached_standby, on_host, primary, standby
 
 NO_PROOF = EffectFailed("no_proof", Evidence("its host did not answer"), "power it off")
 
@@ -56,7 +56,7 @@ def blocked():
 def test_too_few_synchronous_standbys_is_an_outage_before_any_commit_waits(setting, senders, hang):
     cluster = reported(PAIR)
     for _ in range(4):
-        cluster.sees(healthy(sync=setting, senders=senders), standby())
+        cluster.sees(on_host(healthy(sync=setting, senders=senders)), standby())
     status = cluster.status()
     assert status["headline"][0].startswith("Commits hang: ") is hang
     assert ("Writes have been down for 3 s." in status["headline"][0]) is hang

@@ -117,7 +117,7 @@ def test_last_failover_says_that_a_load_balancer_adds_to_the_outage():
     probe = replace(probe, facts=replace(probe.facts, is_responder_open=True))
     nodes = {**view.nodes, PG2: replace(report, host=probe)}
     story.machine = replace(story.machine, view=replace(view, nodes=nodes))
-    assert headline_of(story)[0].endswith("The load balancer's health checks add to that outage.")
+    assert "The load balancer's health checks add to that outage." in headline_of(story)[0]
 
 
 def test_headline_during_failover_names_the_current_step():

@@ -266,7 +266,9 @@ def test_suspicion_that_leads_to_failover_is_not_a_false_alarm():
 
 def test_refused_failover_is_reported_with_its_reason():
     story = Story().all_well(1)
-    story.policy = replace(POLICY, nodes={n: replace(p, never=True) for n, p in NEVER.items()})
+    story.policy = replace(
+        POLICY, restart=False, nodes={n: replace(p, never=True) for n, p in NEVER.items()}
+    )
     story.all_well().primary_dies()
     (rows,) = false_alarms_of(story)
     assert outcome_of(rows) == "refused"

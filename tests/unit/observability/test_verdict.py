@@ -34,6 +34,7 @@ from tests.support.builders import (
     dead,
     gone,
     healthy,
+    older,
     says,
     sender,
     streaming,
@@ -292,7 +293,7 @@ def test_block_needs_an_operator_only_once_it_has_lasted():
 def test_block_needs_no_operator_while_the_missing_standby_is_being_restarted():
     cluster = reported(PAIR)
     for _ in range(20):
-        cluster.sees(dead(), down_standby())
+        cluster.sees(older(dead()), down_standby())
     assert cluster.asked(Restart)
     assert verdict(cluster).startswith("Blocked: ")
 

@@ -60,6 +60,7 @@ from tests.support.builders import (
     HERE,
     HOSTS,
     PAIR,
+    PAIR_WITHOUT_RESTARTS,
     PG1,
     PG2,
     PG3,
@@ -257,7 +258,7 @@ def test_confirm_fenced_right_after_a_power_off_is_told_to_try_again():
 
 
 def test_ack_resets_cooldown_and_daily_count():
-    daemon = watching()
+    daemon = watching(PAIR_WITHOUT_RESTARTS)
     daemon.machine = replace(
         daemon.machine, last_confirmed=daemon.now.wall, failovers=(daemon.now.wall,) * 3
     )

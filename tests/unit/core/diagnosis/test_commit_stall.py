@@ -43,7 +43,7 @@ from tests.support.builders import (
 )
 from tests.support.dead_man import BOTH, armed, well
 from tests.support.lease import leased_cluster, witness
-from tests.support.unattended import UNATTENDED
+from tests.support.unattended import UNATTENDED, on_host
 
 LIMIT_S = 20
 RULE = replace(PAIR, max_commit_stall_s=LIMIT_S)
@@ -321,7 +321,7 @@ def test_lease_is_renewed_until_shortly_before_the_failover():
     daemon, skipped = leased_cluster(replace(UNATTENDED, max_commit_stall_s=LIMIT_S)), []
     while not daemon.machine.in_procedure:
         skipped.append(skips_renewals(daemon.machine, daemon.policy))
-        daemon.sees(failing(node=well()), witness())
+        daemon.sees(failing(node=on_host(well(), recorded_timeline=1)), witness())
     assert (any(skipped[:-2]), skipped[-1]) == (False, True)
 
 

@@ -32,7 +32,7 @@ POLICY = replace(PAIR, can_rejoin=True, rejoin_delay_s=0.0)
 
 
 def restored():
-    return watching(POLICY).sees(healthy(HERE - 5000), cut_off())
+    return watching(replace(POLICY, restart=False)).sees(healthy(HERE - 5000), cut_off())
 
 
 def test_standby_once_seen_ahead_of_its_primary_is_never_a_candidate():

@@ -15,6 +15,7 @@ from failoverd.core.state.states import Blocked, BlockReason, Fencing, Watching
 from tests.support.builders import (
     HERE,
     PAIR,
+    PAIR_WITHOUT_RESTARTS,
     PG2,
     WORDS,
     Daemon,
@@ -32,7 +33,7 @@ from tests.support.salvage import MEGABYTE, WHOLE
 
 def back_after_a_while(*, seen_again: bool) -> Daemon:
     """Restart the daemon after an hour of downtime, then crash the primary. Salvage is off."""
-    daemon = Daemon(replace(PAIR, salvage=False))
+    daemon = Daemon(replace(PAIR_WITHOUT_RESTARTS, salvage=False))
     for second in range(4):
         daemon.sees(healthy(HERE + second * MEGABYTE), streaming())
     daemon.restarted(away_s=3600)

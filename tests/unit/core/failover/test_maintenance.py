@@ -23,6 +23,7 @@ from failoverd.observability.status_document import status_document
 from tests.support import readiness
 from tests.support.builders import (
     PAIR,
+    PAIR_WITHOUT_RESTARTS,
     PG1,
     PG2,
     PG3,
@@ -56,7 +57,7 @@ def test_lagging_standby_is_elected_over_one_in_maintenance():
 
 
 def test_only_standby_in_maintenance_blocks_failover_until_it_ends():
-    daemon = crashes(start_maintenance(watching(PAIR)), cut_off())
+    daemon = crashes(start_maintenance(watching(PAIR_WITHOUT_RESTARTS)), cut_off())
     assert isinstance(daemon.state, Blocked)
     assert daemon.state.reason is BlockReason.NO_CANDIDATE
     assert "pg2 is in maintenance" in daemon.state.why

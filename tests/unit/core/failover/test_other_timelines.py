@@ -28,6 +28,7 @@ from tests.support.builders import (
     HOSTS,
     OWN,
     PAIR,
+    PAIR_WITHOUT_RESTARTS,
     PG1,
     PG2,
     PG3,
@@ -255,7 +256,7 @@ def test_ordinary_failover_needs_no_history_files():
 
 @pytest.mark.parametrize("forked", [{}, {PG2: "was restored"}])
 def test_last_resort_gets_no_wal_and_leaves_the_old_primary_to_an_operator(forked):
-    daemon = after_crash(standby(1, HERE + MB), forked=forked)
+    daemon = after_crash(standby(1, HERE + MB), PAIR_WITHOUT_RESTARTS, forked=forked)
     assert isinstance(daemon.state, Blocked)
     daemon.told(OperatorFailover(Trigger.COMMAND, "alice", accept_loss_bytes=MB))
     freeze(daemon.fenced(), 1, HERE + MB)

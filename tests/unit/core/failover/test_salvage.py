@@ -36,6 +36,7 @@ from failoverd.effects.wal_on_disk import WalOnDisk
 from tests.support.builders import (
     HERE,
     PAIR,
+    PAIR_WITHOUT_RESTARTS,
     PG1,
     PG2,
     PG3,
@@ -77,7 +78,7 @@ def test_lagging_standby_does_not_block_fencing_if_salvage_is_possible(policy):
 
 @pytest.mark.parametrize("without", [{"salvage": False}, {"disk_first": False}])
 def test_lagging_standby_blocks_fencing_if_salvage_is_unavailable(without):
-    daemon = behind(replace(PAIR, **without))
+    daemon = behind(replace(PAIR_WITHOUT_RESTARTS, **without))
     assert isinstance(daemon.state, Blocked)
     assert daemon.state.reason is BlockReason.NO_CANDIDATE
 
@@ -297,7 +298,7 @@ def test_standby_with_unknown_position_is_eligible_only_with_salvage():
         return daemon.sees(dead(), restarted).sees(dead(), restarted, after=0.21)
 
     assert isinstance(crash(PAIR).state, Fencing)
-    assert isinstance(crash(replace(PAIR, salvage=False)).state, Blocked)
+    assert isinstance(crash(replace(PAIR_WITHOUT_RESTARTS, salvage=False)).state, Blocked)
 
 
 def ends_at(lsn):

@@ -131,7 +131,7 @@ def test_election_is_due_with_the_fence_if_only_a_remote_standby_is_not_frozen(r
 
 
 def test_failover_does_not_leave_the_site_by_itself():
-    state = crashed(sites("east", "west", "west")).state
+    state = crashed(sites("east", "west", "west", restart=False)).state
     assert "pg2 is in site west, and failover.across_sites is manual" in getattr(state, "why", "")
 
 

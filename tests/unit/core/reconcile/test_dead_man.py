@@ -1,4 +1,4 @@
-"""When the dead-man switch is armed and disarmed, on a host with an older host program."""
+"""When the dead-man switch is armed and disarmed."""
 
 from __future__ import annotations
 
@@ -43,11 +43,13 @@ from tests.support.builders import (
     dead,
     gone,
     healthy,
+    older,
     sender,
     streaming,
     watching,
 )
 from tests.support.dead_man import BOTH, THREE, armed, armed_by, watched, well
+from tests.support.lease import recorded
 from tests.support.unattended import on_host
 
 
@@ -65,7 +67,7 @@ def test_armed_for_healthy_watched_primary():
     daemon = watched()
     (ask,) = daemon.asked(ArmDeadMan)
     assert (ask.node, ask.standbys, ask.ttl_s) == (PG1, frozenset({PG2}), 5.0)
-    assert ask.epoch == daemon.machine.epoch > 0
+    assert ask.epoch == daemon.machine.epoch
     assert not daemon.machine.dead_man.can_prove
     daemon.answered(ArmDeadMan, armed_by())
     assert daemon.machine.dead_man.can_prove
@@ -171,8 +173,8 @@ def test_not_armed_if_failover_would_need_salvage(names, is_armed):
     assert ("may lack acknowledged commits" in why) != is_armed
 
 
-def test_names_only_standbys_streaming_from_primary():
-    daemon = watched(THREE, PG3)
+def test_older_switch_names_only_standbys_streaming_from_primary():
+    daemon = watching(THREE, primary=older(well(PG3)))
     assert daemon.asked(ArmDeadMan)[0].standbys == {PG3}
 
 
@@ -181,19 +183,19 @@ def test_names_only_configured_standbys():
     assert watched(listed, PG2, PG3).asked(ArmDeadMan)[0].standbys == {PG2}
 
 
-def test_names_priority_never_standby_only_if_configured():
+def test_older_switch_names_priority_never_standby_only_if_configured():
+    primary = older(well(PG2, PG3))
     never = {**TRIO.nodes, PG3: replace(TRIO.nodes[PG3], never=True)}
     by_default = replace(THREE, nodes=never)
-    assert watched(by_default, PG2, PG3).asked(ArmDeadMan)[0].standbys == {PG2}
+    assert watching(by_default, primary=primary).asked(ArmDeadMan)[0].standbys == {PG2}
     listed = replace(by_default, dead_man=DeadManPolicy(5.0, frozenset({PG2, PG3})))
-    assert watched(listed, PG2, PG3).asked(ArmDeadMan)[0].standbys == {PG2, PG3}
+    assert watching(listed, primary=primary).asked(ArmDeadMan)[0].standbys == {PG2, PG3}
 
 
-def test_not_armed_if_application_name_is_shared_with_unnamed_standby():
+def test_older_switch_is_not_armed_if_application_name_is_shared_with_unnamed_standby():
     never = {**TRIO.nodes, PG3: replace(TRIO.nodes[PG3], never=True)}
-    primary = healthy(
-        senders=tuple(replace(sender(n), application_name="walreceiver") for n in (PG2, PG3))
-    )
+    senders = tuple(replace(sender(n), application_name="walreceiver") for n in (PG2, PG3))
+    primary = older(healthy(senders=senders))
     daemon = watching(replace(THREE, nodes=never), primary=primary)
     assert daemon.asked(ArmDeadMan) == []
     assert "application_name" in why_not_armed(daemon.machine, daemon.now, daemon.policy)
@@ -208,8 +210,8 @@ def test_not_armed_outside_automatic_mode(mode):
     assert f"mode is {mode}" in why_not_armed(daemon.machine, daemon.now, daemon.policy)
 
 
-def test_not_armed_without_streaming_standby():
-    daemon = watching(BOTH)
+def test_older_switch_is_not_armed_without_streaming_standby():
+    daemon = watching(BOTH, primary=older(healthy()))
     assert daemon.asked(ArmDeadMan) == []
     assert "no standby" in why_not_armed(daemon.machine, daemon.now, daemon.policy)
 
@@ -248,7 +250,11 @@ def test_brief_standby_outage_does_not_disarm():
 
 
 def test_rearmed_when_another_standby_becomes_available():
-    daemon = armed(THREE, PG2)
+    daemon = Daemon(THREE)
+    for _ in range(3):
+        daemon.sees(well(), streaming(), gone())
+    assert daemon.asked(ArmDeadMan)[0].standbys == {PG2}
+    daemon.answered(ArmDeadMan, armed_by())
     for _ in range(6):
         daemon.sees(well(PG2, PG3), streaming(), streaming())
     assert daemon.asked(ArmDeadMan)[0].standbys == {PG2, PG3}
@@ -303,7 +309,7 @@ def test_failed_arming_is_retried_with_a_growing_delay():
 
 
 def test_pause_disarms_and_resume_rearms():
-    daemon = armed().told(OperatorPause("dba"))
+    daemon = recorded(armed()).told(OperatorPause("dba"))
     assert isinstance(daemon.state, Paused)
     assert not daemon.machine.dead_man.can_prove
     assert len(daemon.asks) == 1
@@ -347,7 +353,7 @@ def test_log_says_disarmed_only_if_host_confirmed_it(answer, is_disarmed):
 
 @pytest.mark.parametrize("change", [{"dead_man": None}, {"mode": Mode.OBSERVE}])
 def test_configuration_change_that_disables_switch_disarms(change):
-    daemon = armed()
+    daemon = recorded(armed())
     daemon.policy = replace(BOTH, **change)
     daemon.sees(well(), streaming())
     (ask,) = wanted_effects(daemon.machine, daemon.policy)

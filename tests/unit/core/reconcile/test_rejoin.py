@@ -365,7 +365,7 @@ def test_streaming_node_is_rejoined_until_guard_is_removed():
 
 def test_quarantined_standby_is_not_a_reason_to_fence_primary():
     """A quarantined standby is never frozen, so the failover could not succeed."""
-    daemon = quarantined().sees(healthy(), under_guard)
+    daemon = quarantined(replace(AUTO, restart=False)).sees(healthy(), under_guard)
     for _ in range(3):
         daemon.sees(dead(), cut_off())
     assert isinstance(daemon.state, Blocked)

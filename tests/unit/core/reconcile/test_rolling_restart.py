@@ -215,6 +215,7 @@ def test_maintenance_of_an_operator_outlasts_the_restart_of_that_node():
 
 def test_crash_of_the_primary_stops_the_rolling_restart_and_starts_a_failover():
     daemon = restarting_standby(until=RollingStep.DRAINING)
+    daemon.policy = replace(daemon.policy, restart=False)
     daemon.sees(dead(), cut_off()).sees(dead(), cut_off(), after=0.21)
     assert (step(daemon), type(daemon.state)) == (RollingStep.STOPPED, Fencing)
 
