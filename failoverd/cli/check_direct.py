@@ -118,27 +118,29 @@ def _journaled_state(name: str, state_dir: Path) -> Machine:
 
 async def hanging_primaries(
     names: Collection[str], configuration: Configuration
-) -> dict[str, NodeName]:
+) -> dict[str, NodeReport]:
     """Return the primary of each of these clusters whose commits hang."""
     primaries = await asyncio.gather(*(_hanging_primary(name, configuration) for name in names))
     return {name: primary for name, primary in zip(names, primaries, strict=True) if primary}
 
 
-async def _hanging_primary(name: str, configuration: Configuration) -> NodeName | None:
+async def _hanging_primary(name: str, configuration: Configuration) -> NodeReport | None:
     cluster = configuration.clusters[name]
     nodes = nodes_of(name, with_installations(cluster, await find_installations(name, cluster)))
     try:
         probes = (_probe_node(*item, commits_may_wait=True) for item in nodes.items())
         view = ClusterView({report.name: report for report in await asyncio.gather(*probes)})
         primary = Machine(view=view).only_writer
+        if primary is None:
+            return None
+        report = view.report(primary)
         if lacks_synchronous_standbys(Machine(memory=Memory(primary=primary), view=view)):
-            return primary
-        server = view.server(primary)
-        if primary is None or server is None or server.waiting_xid is None:
+            return report
+        if report.server is None or report.server.waiting_xid is None:
             return None
         await asyncio.sleep(STALLED_S)
         later = (await _probe_node(primary, nodes[primary], commits_may_wait=True)).server
-        return primary if later and later.waiting_xid == server.waiting_xid else None
+        return report if later and later.waiting_xid == report.server.waiting_xid else None
     finally:
         await asyncio.gather(*(node.host.close() for node in nodes.values()))
 

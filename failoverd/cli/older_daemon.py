@@ -30,7 +30,7 @@ DEFAULTS: Mapping[tuple[str, ...], Mapping[str, object]] = {
     ("blocked",): {"retrying": False},
     ("dead_man",): {"arming": False},
     ("scheduled",): {"obstacles": [], "site": ""},
-    ("synchronous",): {"strict_warning": ""},
+    ("synchronous",): {"command_by_hand": "", "strict_warning": ""},
     ("targets", EACH): {"pauses": False},
     ("nodes", EACH): {
         "awaits_upgrade": False,

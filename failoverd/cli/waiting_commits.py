@@ -9,8 +9,8 @@ import click
 
 from failoverd.cli.client import TimedOut, Unreachable, ask
 from failoverd.cli.context import Context
+from failoverd.core.facts.clear_setting import clear_setting_command
 from failoverd.core.facts.keeper import KEEPER
-from failoverd.core.facts.sync_guarantee import clear_setting_command
 from failoverd.core.facts.values import NodeName
 from failoverd.observability.documents import Status
 from failoverd.observability.incident_text import WELL
@@ -47,10 +47,10 @@ def report_hang_without_daemon(obj: Context) -> None:
 
     for name, primary in asyncio.run(hanging_primaries(names, configuration)).items():
         hang = (
-            f"Commits hang on {primary}, and failoverd does not answer."
+            f"Commits hang on {primary.name}, and failoverd does not answer."
             f" First try `systemctl {verb} failoverd`."
         )
-        command = clear_setting_command(primary)
+        command = clear_setting_command(primary.name, primary.server)
         click.echo(f"{name}: {hang} To allow commits that a failover can lose: {command}")
 
 

@@ -63,6 +63,7 @@ select (select system_identifier::text from pg_control_system()) as system_ident
        current_setting('synchronous_standby_names') as synchronous_standby_names,
        waiting.sessions as sync_waiters, waiting.xid as waiting_xid,
        current_setting('primary_slot_name') as primary_slot_name,
+       current_setting('allow_alter_system', true) as allow_alter_system,
        current_setting('archive_mode') <> 'off' as archives,
        (extract(epoch from current_setting('recovery_min_apply_delay')::interval) * 1000)::int
          as apply_delay,

@@ -353,6 +353,8 @@ class SynchronousStatus(TypedDict):
     why_commits_wait: str
     command: str
     """While commits wait, the command that allows asynchronous commits."""
+    command_by_hand: str
+    """The command that allows asynchronous commits while the daemon is paused or stopped."""
     strict_warning: str
     """That commits will begin to wait once `strict` is enforced again. Empty if they will not."""
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from failoverd.core.facts.clear_setting import clear_setting_command
 from failoverd.core.facts.keeper import KeeperState
-from failoverd.core.facts.sync_guarantee import clear_setting_command
 from failoverd.observability.documents import Status
 from failoverd.observability.progress import progress_bar
 from failoverd.observability.step_lines import all_steps
@@ -53,7 +53,7 @@ def pause_warning(status: Status) -> str:
             "No synchronous standby is seen streaming. If you stop failoverd, the keeper stops too,"
             " and commits wait."
         )
-    command = clear_setting_command(status["primary"])
+    command = synchronous["command_by_hand"] or clear_setting_command(status["primary"], None)
     return f"{warning}\nTo allow asynchronous commits, which a failover can lose: {command}"
 
 

@@ -27,6 +27,7 @@ def synchronous_status(machine: Machine, policy: Policy, ongoing: Ongoing) -> Sy
         "relaxed_until": None if relaxed is None else relaxed.until,
         "why_commits_wait": synchronous.why_commits_wait(machine, policy) if waits else "",
         "command": release,
+        "command_by_hand": synchronous.command_by_hand(machine),
         "strict_warning": synchronous.strict_warning(machine, policy),
     }
 

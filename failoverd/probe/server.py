@@ -100,6 +100,7 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
         limits=_limits(row["limits"]),
         position_unknown=row["position_unknown"],
         is_replaying=bool(row.get("is_replaying")),
+        allows_alter_system=row.get("allow_alter_system") != "off",
         archives=bool(row.get("archives")),
         application_sessions=row.get("application_sessions") or 0,
         has_watcher=bool(row.get("has_watcher")),

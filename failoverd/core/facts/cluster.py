@@ -339,6 +339,7 @@ class ServerFacts:
     lock_wait: LockWait | None = stored(None, added=True)
     """What logins wait for. It is looked for only after one has timed out."""
     activity: Activity | None = stored(None, added=True)
+    allows_alter_system: bool = stored(True, added=True)
 
     @property
     def is_unused(self) -> bool:

@@ -50,20 +50,6 @@ def parse_setting(setting: str) -> Requirement | None:
     return Requirement(count, tuple(name.lower() for name in names))
 
 
-CLEAR_SETTING = (
-    "psql replication=database -c \"alter system set synchronous_standby_names = ''\""
-    " -c 'select pg_reload_conf()'"
-)
-"""The command that allows asynchronous commits without failoverd's help.
-
-It connects as a WAL sender, because waiting sessions may have taken every other connection.
-"""
-
-
-def clear_setting_command(primary: str) -> str:
-    return f"{CLEAR_SETTING}   # on {primary} as postgres"
-
-
 SYNCHRONOUS = frozenset({"sync", "quorum"})
 NAMED = SYNCHRONOUS | {"potential"}
 """The values of `sync_state` for a receiver that `synchronous_standby_names` covers."""

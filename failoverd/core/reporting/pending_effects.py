@@ -12,7 +12,7 @@ from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.dead_man import Phase
 from failoverd.core.facts.safeguards import Safeguard
-from failoverd.core.facts.sync_guarantee import Requirement, clear_setting_command, parse_setting
+from failoverd.core.facts.sync_guarantee import Requirement, parse_setting
 from failoverd.core.facts.values import NodeName, Now
 from failoverd.core.failover.sync_setting import has_fallen_back
 from failoverd.core.policy import Mode, Policy
@@ -20,6 +20,7 @@ from failoverd.core.reconcile.dead_man_status import is_being_armed, why_not_arm
 from failoverd.core.reconcile.sync_standbys import unnamed_receivers
 from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.reporting.restore import pending_reattachment, pending_responder
+from failoverd.core.reporting.synchronous import command_by_hand
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Paused, Starting, Suspect, Watching
 from failoverd.text import listed
@@ -77,7 +78,7 @@ def pending_relax(machine: Machine, policy: Policy) -> Iterator[str]:
     if not policy.synchronous_strict:
         return
     primary, server = machine.memory.primary, machine.view.server(machine.memory.primary)
-    by_hand = f". To release commits by hand: {clear_setting_command(primary or 'the primary')}"
+    by_hand = f". To release commits by hand: {command_by_hand(machine)}"
     if server is None or server.in_recovery:
         yield f"the primary cannot be queried{by_hand if machine.relaxed else ''}"
         return

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from failoverd.core.diagnosis.restores import shrunken_wal
+from failoverd.core.facts.clear_setting import clear_setting_command, last_facts
 from failoverd.core.facts.cluster import ServerFacts
 from failoverd.core.facts.keeper import KEEPER, KeeperReport, KeeperState, is_keeper
 from failoverd.core.facts.keeper_text import keeper_state_text
-from failoverd.core.facts.sync_guarantee import clear_setting_command, parse_setting
+from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.facts.values import NodeName
 from failoverd.core.failover.kept_wal import keeper_name, observed_keeper
 from failoverd.core.failover.presumed_primary import with_presumed_primary
@@ -133,6 +134,12 @@ def why_commits_wait(machine: Machine, policy: Policy) -> str:
     return ", and ".join(reasons)
 
 
+def command_by_hand(machine: Machine) -> str:
+    """Return the command that allows asynchronous commits on the primary without the daemon."""
+    primary = machine.memory.primary or "the primary"
+    return clear_setting_command(primary, last_facts(machine.view, primary))
+
+
 def way_to_release_commits(machine: Machine, policy: Policy) -> str:
     """Return how to allow asynchronous commits, or "" unless `strict` is what makes them wait."""
     primary = machine.memory.primary
@@ -140,7 +147,7 @@ def way_to_release_commits(machine: Machine, policy: Policy) -> str:
         return ""
     is_passive = machine.paused_by is not None or mode_of(machine, policy) is Mode.OBSERVE
     if is_passive or machine.view.journal_failing:
-        return clear_setting_command(primary)
+        return command_by_hand(machine)
     return "failoverd relax --for 1h" if is_strict(machine, policy) else ""
 
 
@@ -152,7 +159,7 @@ def command_for_waiting_commits(machine: Machine, policy: Policy) -> str:
     primary = machine.memory.primary
     if primary is None or machine.in_procedure or machine.other_writers:
         return ""
-    return way_to_release_commits(machine, policy) or clear_setting_command(primary)
+    return way_to_release_commits(machine, policy) or command_by_hand(machine)
 
 
 def strict_warning(machine: Machine, policy: Policy) -> str:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from failoverd.core.facts.clear_setting import clear_setting_psql, last_facts
 from failoverd.core.facts.keeper import KEEPER, KeeperState
-from failoverd.core.facts.sync_guarantee import CLEAR_SETTING, parse_setting
+from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.facts.values import NodeName, WallTime
 from failoverd.core.failover.sync_setting import is_strict, strict_receivers
 from failoverd.core.policy import Mode
@@ -29,7 +30,7 @@ def release_commits(plan: StepPlan, obstacle: str, node: NodeName) -> StepPlan:
     if is_strict(machine, policy) and not (is_passive or machine.view.journal_failing):
         command = events.OperatorRelaxes("", WallTime(plan.now.wall + RELAX_S))
         return plan.run(obstacle, summary, command, _RISK)
-    line = plan.psql(node, CLEAR_SETTING)
+    line = plan.psql(node, clear_setting_psql(last_facts(machine.view, node)))
     return plan.on_host(obstacle, Action.REPAIR_SERVER, summary, node, line, _RISK)
 
 

@@ -10,6 +10,7 @@ from click.testing import CliRunner
 from failoverd.cli.main import cli
 from failoverd.cli.waiting_commits import reload_warning
 from failoverd.config.load import load
+from tests.support.builders import PG1, healthy
 from tests.support.config_files import SHORT, write
 from tests.support.strict_pair import StrictPair
 
@@ -30,7 +31,7 @@ def test_status_without_a_daemon_names_the_safe_way_out_first(
     is_hung, verb, tmp_path_factory, monkeypatch
 ):
     async def hanging_primaries(*_):
-        return {"main": "pg1"}
+        return {"main": healthy()(PG1, 0.0)}
 
     monkeypatch.setattr("failoverd.cli.check_direct.hanging_primaries", hanging_primaries)
     monkeypatch.setattr("failoverd.cli.waiting_commits.DAEMON_S", 0.05)
