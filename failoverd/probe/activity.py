@@ -43,6 +43,9 @@ class ActivityProbe:
             return None
         commits, aborts = _count(row["outcomes"] or "", next_xid - previous[1])
         wal_bytes = max(0, position - previous[2])
+        if not wal_bytes:
+            # NOTIFY, unlogged and asynchronous commits need no disk, and replayed ones are old.
+            commits = 0
         inserted = Lsn.parse(row["inserted_lsn"]) if row["inserted_lsn"] else position
         has_unflushed_wal = inserted - position > PAGE_HEADER_BYTES
         self._is_flush_stuck = has_unflushed_wal and self._had_unflushed_wal and not wal_bytes

@@ -56,6 +56,9 @@ LEAST_FREE_BYTES = 64 << 20
 BUSY_COMMITS_A_SECOND, BUSY_WAL_BYTES_A_SECOND = 5, 1 << 20
 """At these rates, the primary counts as working for the whole time between two polls."""
 
+FAILING_ABORTS_PER_COMMIT = 8
+"""From this many aborted transaction IDs for each commit, the applications count as failing."""
+
 
 def track_commit_stall(view: PrimaryView) -> CommitStall | None:
     """Return the current stall, given the latest probes of any node."""
@@ -210,12 +213,15 @@ def _shows_commits(report: NodeReport, view: PrimaryView, now: Instant) -> bool:
     server, write = report.server, view.primary.write
     if server is None or server.activity is None or view.memory.is_of_another_cluster(server):
         return False
-    if server.in_recovery and (server.apply_delay_ms or not server.activity.wal_bytes):
+    if server.in_recovery and server.apply_delay_ms:
         return False  # It replays old commits.
     activity, recent_s = server.activity, view.policy.interval_s + view.policy.timeout_s / 2
     period_s = max(server.seen_at - activity.since, view.policy.interval_s)
     own_commits = write.ok and write.ended_at > activity.since - recent_s
-    commits = activity.commits - own_commits if activity.commits > activity.aborts else 0
+    # Aborts may be errors that the application catches, unless the server fails our write too.
+    aborts_per_commit = 1 if write.outcome is Outcome.FAILING else FAILING_ABORTS_PER_COMMIT
+    do_writes_fail = activity.aborts >= aborts_per_commit * activity.commits
+    commits = 0 if do_writes_fail else activity.commits - own_commits
     is_busy = (
         commits >= BUSY_COMMITS_A_SECOND * period_s
         or activity.wal_bytes >= BUSY_WAL_BYTES_A_SECOND * period_s

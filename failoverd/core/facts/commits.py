@@ -24,7 +24,9 @@ class Activity:
 
     since: Instant
     commits: int
+    """Commits count only if `wal_bytes` shows that WAL has reached a disk in the same period."""
     aborts: int
+    """This includes each subtransaction whose error was caught, which looks the same."""
     wal_bytes: int
     """The WAL that a primary has flushed, or a standby has received."""
     committed_at: Instant | None

@@ -247,6 +247,8 @@ class Host:
     epoch: int = 0
     owner: str = ""
     disk_full: bool = False
+    notifications: int = 0
+    """How many transactions have committed here without the disk, as NOTIFY does while it hangs."""
     is_disk_hung: bool = False
     """Whether every write to its disks waits. Reads are served from the cache."""
     restarts: bool = False

@@ -168,10 +168,13 @@ def _write_and_wait(q: Query) -> Steps:
 
 
 def _status(q: Query) -> Row:
+    if q.host.is_disk_hung and not q.server.recovery:
+        q.host.notifications += 1
+    written = len(q.server.wal) + q.host.notifications
     return {
         "facts": facts_of_server(q.world, q.host.name, 0.0, ProbeState()),
         "inserted_lsn": str(lsn(len(q.server.wal))),
-        "next_xid": q.server.received if q.server.recovery else len(q.server.wal),
+        "next_xid": q.server.received if q.server.recovery else written,
         "outcomes": "c",
         "replayed_lsn": q.server.received,
         "settings_loaded": "",

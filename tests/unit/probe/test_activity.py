@@ -12,9 +12,12 @@ from failoverd.transport.pace import Pace
 from tests.support.builders import HERE, server
 
 
-def poll(probe, at, next_xid, outcomes, unflushed):
-    row = {"next_xid": next_xid, "outcomes": outcomes, "inserted_lsn": str(Lsn(HERE + unflushed))}
-    return probe.update(row, replace(server(at, in_recovery=False), flushed_lsn=Lsn(HERE)))
+def poll(probe, at, next_xid, outcomes, unflushed, flushed=None):
+    """Poll a primary, which by default has flushed some WAL for each transaction."""
+    position = HERE + (next_xid * 100 if flushed is None else flushed)
+    inserted = str(Lsn(position + unflushed))
+    row = {"next_xid": next_xid, "outcomes": outcomes, "inserted_lsn": inserted}
+    return probe.update(row, replace(server(at, in_recovery=False), flushed_lsn=Lsn(position)))
 
 
 def polled(*polls):
@@ -34,6 +37,14 @@ def test_only_new_transactions_are_counted(next_xid, outcomes, counts):
     assert (activity.commits, activity.aborts) == counts
 
 
+def test_commits_that_a_standby_replays_without_new_wal_are_not_counted():
+    probe = ActivityProbe()
+    for at in range(2):
+        row = {"next_xid": 100 + at, "outcomes": "c", "inserted_lsn": None}
+        activity = probe.update(row, server(at, in_recovery=True))
+    assert (activity.commits, activity.committed_at) == (0, None)
+
+
 @pytest.mark.parametrize(
     ("polls", "is_due"),
     [
@@ -43,6 +54,7 @@ def test_only_new_transactions_are_counted(next_xid, outcomes, counts):
         pytest.param([(min(n, 12), "c", 0) for n in range(9, 14)], True, id="commits stop"),
         pytest.param([(9, "c", 0), (10, "a", 0)], True, id="aborts"),
         pytest.param([(9, "c", 0), (9, "c", 500), (9, "c", 500)], True, id="unflushed WAL"),
+        pytest.param([(n, "c", 500, 0) for n in range(9, 12)], True, id="commits need no disk"),
     ],
 )
 def test_early_test_needs_a_reason_and_is_not_repeated(polls, is_due):

@@ -104,7 +104,9 @@ def after(seconds, primary, *standbys, daemon=None):
         pytest.param(failing("fresh", Outcome.FAILING), replaying(1), id="only our own commits"),
         pytest.param(recovering(), cut_off(), id="a backend has crashed"),
         pytest.param(failing(sync_waiters=1), streaming(), id="the WAL sender hangs too"),
-        pytest.param(failing(), replaying(30, wal_bytes=0), id="old commits are replayed"),
+        pytest.param(failing(), replaying(30, apply_delay_ms=9000), id="old commits are replayed"),
+        pytest.param(failing(outcome=Outcome.FAILING), replaying(20, 20), id="half of them fail"),
+        pytest.param(failing("fresh", Outcome.FAILING), replaying(3, 40), id="nearly all fail"),
         pytest.param(failing("fresh"), streaming(reach=Outcome.TIMED_OUT), id="nobody logs in"),
         pytest.param(
             failing("fresh", Outcome.TOO_MANY_CONNECTIONS, node=failing()),
@@ -142,6 +144,8 @@ def test_primary_is_replaced_at_the_limit_and_not_before(primary, standby):
         pytest.param(failing(), on_disk(free_bytes=1 << 20), id="full standby"),
         pytest.param(failing(), on_disk(has_disk_fault=True), id="stalled standby"),
         pytest.param(failing(), replaying(30), id="own load"),
+        pytest.param(failing(), replaying(30, 30), id="caught errors"),
+        pytest.param(failing("fresh", Outcome.FAILING), replaying(10, 50), id="many caught errors"),
         pytest.param(recovering(postmaster_started="7"), cut_off(), id="restart"),
         pytest.param(says(Outcome.MISCONFIGURED), streaming(), id="our login"),
         pytest.param(
