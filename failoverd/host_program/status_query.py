@@ -17,7 +17,7 @@ select (select system_identifier::text from pg_control_system()) as system_ident
          as other_sessions,
        r.next_xid,
        (select string_agg(left(pg_xact_status((r.next_xid - back)::text::xid8), 1), '')
-          from generate_series(1, least(8, r.next_xid - 3)) back) as outcomes,
+          from generate_series(1, least(32, r.next_xid - 3)) back) as outcomes,
        clients.application_sessions, clients.has_watcher, clients.is_host_shutting_down,
        case when r.in_recovery
             then (select received_tli from pg_stat_get_wal_receiver() where status <> 'connecting')
@@ -98,7 +98,10 @@ select (select system_identifier::text from pg_control_system()) as system_ident
           from pg_stat_get_activity(null)
          where datid is not null
            and coalesce(backend_type, 'client backend') = 'client backend') clients,
-       (select count(*)::int as sessions, min(backend_xid::text::int8) as xid
+       (select count(*)::int as sessions,
+               (array_agg(coalesce(backend_xid::text::int8,
+                                   (date_part('epoch', xact_start) * 1000000)::int8)
+                          order by xact_start, backend_xid::text::int8))[1] as xid
           from pg_stat_get_activity(null)
          where wait_event = 'SyncRep' and not pg_is_in_recovery()
            and (current_setting('synchronous_standby_names') <> '' or pg_conf_load_time()
@@ -112,7 +115,8 @@ of a millisecond. A setting that the role may not read is returned as null.
 It reads no catalog and no view, so that it needs no lock once the session's caches are filled. The
 functions behind the views hide the same data from a role, but skip the joins for names.
 Waiting commits are counted only if synchronous standbys are configured, or after a reload: an empty
-setting releases them only once the checkpointer has read it.
+setting releases them only once the checkpointer has read it. A session in COMMIT PREPARED has no
+transaction ID, so `waiting_xid` has the time of that statement in its place.
 
 `settings_loaded` changes whenever a setting may have changed. From version 19, the first logical
 slot changes `effective_wal_level` without a reload.
@@ -137,8 +141,14 @@ select case when current_setting('server_version_num')::int >= 150000 then
           from pg_db_role_setting join pg_database on oid = setdatabase
          where setrole = 0 and array_to_string(setconfig, ' ')
                ~* '(^| )default_transaction_read_only=(on|t|y|1)') end as read_only_databases,
-       case when not r.in_recovery and current_setting('synchronous_standby_names') <> '' then
-       (select json_agg(b order by b.role, b.database)::text
+       case when current_setting('synchronous_standby_names') <> '' then defaults.bypasses end
+         as sync_bypasses,
+       defaults.remote_apply as remote_apply_defaults
+  from (select pg_is_in_recovery() as in_recovery) r,
+       (select json_agg(b order by b.role, b.database)
+                 filter (where b.value <> 'remote_apply')::text as bypasses,
+               json_agg(b order by b.role, b.database)
+                 filter (where b.value = 'remote_apply')::text as remote_apply
           from (select case when setrole = 0 then '' else pg_get_userbyid(setrole) end as role,
                        coalesce((select datname from pg_database where oid = setdatabase), '')
                          as database,
@@ -153,8 +163,7 @@ select case when current_setting('server_version_num')::int >= 150000 then
                       and (setrole = 0 or pg_get_userbyid(setrole) = session_user)
                       and setdatabase in
                           (0, (select oid from pg_database where datname = current_database())))) b
-         where b.value not in ('on', 'true', 'yes', '1', 'remote_apply')) end as sync_bypasses
-  from (select pg_is_in_recovery() as in_recovery) r
+         where b.value not in ('on', 'true', 'yes', '1') and not pg_is_in_recovery()) defaults
 """
 """The part of the status that needs catalogs."""
 

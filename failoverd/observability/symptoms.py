@@ -40,7 +40,8 @@ def symptoms(machine: Machine, ongoing: Ongoing) -> Symptoms:
     free_bytes = ongoing.free_bytes.get(primary, MIN_FREE_BYTES)
     report = None if primary is None else machine.view.report(primary)
     server = None if report is None else report.server or report.last_server
-    defaults = () if server is None else (*server.read_only_databases, *server.sync_bypasses)
+    commit_defaults = () if server is None else server.sync_bypasses + server.remote_apply_defaults
+    defaults = () if server is None else (*server.read_only_databases, *commit_defaults)
     slots = (
         (node, slot.name, slot.temporary, slot.failover, slot.wal_status == LOST)
         for node, seen in sorted(machine.view.nodes.items())

@@ -117,6 +117,7 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
         sync_waiters=row["sync_waiters"],
         waiting_xid=row.get("waiting_xid"),
         sync_bypasses=_sync_bypasses(row.get("sync_bypasses")),
+        remote_apply_defaults=_sync_bypasses(row.get("remote_apply_defaults")),
         primary_slot_name=row["primary_slot_name"],
         apply_delay_ms=row["apply_delay"] or 0,
         recovery_target=row["recovery_target"],
@@ -316,7 +317,7 @@ class SqlProbe:
         A smart shutdown waits for the persistent session, and shows only in a refused connection.
         So one is tested when the other sessions have ended, and its refusal ends ours too.
         """
-        self._ends_at = self._monotonic() + timeout_s
+        self._ends_at, self.has_answered = self._monotonic() + timeout_s, False
         earlier_status, is_login_due = self._status, fresh_due or not self._last_fresh.ok
         is_slow = (
             is_routine
@@ -326,7 +327,6 @@ class SqlProbe:
         try:
             if is_login_due and not is_slow:
                 self.connect_now(timeout_s, logs_in=not is_routine or self._needs_login())
-            self.has_answered = False
             held, server = await self._query_held(timeout_s, reads_catalogs=fresh_due)
             self._failed_rounds = 0 if held.ok else self._failed_rounds + 1
             if (server is None and not self._is_merely_late(held, 2)) or (
@@ -352,6 +352,7 @@ class SqlProbe:
             is_early = may_write and self._have_commits_stopped()
             if (write_check or is_early) and server is not None and not server.in_recovery:
                 write = await self._write(timeout_s, is_routine=is_routine and not is_early)
+            await self._prompt_replies(server, write, timeout_s)
         finally:
             self._end_test_login()
         if server is not None and (self._last_fresh is not earlier_fresh or self._lock_wait):
@@ -435,6 +436,19 @@ class SqlProbe:
         if held is not None and self._last_fresh.code in (UNANSWERED, LOCK_NOT_AVAILABLE):
             self._lock_wait = await find_lock_wait(held, timeout_s)
         return replace(server, lock_wait=self._lock_wait) if self._lock_wait else server
+
+    async def _prompt_replies(
+        self, server: ServerFacts | None, write: Look, timeout_s: float
+    ) -> None:
+        """Write WAL if commits wait after a reload, unless this round's test has just done so.
+
+        Before version 19, a WAL sender releases the commits that a new setting allows only when its
+        receiver replies. An idle standby does so every 10 s, or when it gets WAL.
+        """
+        if server is None or server.settings_loaded == self._settings_loaded:
+            return
+        if server.sync_waiters and server.synchronous_standby_names and write is NOT_TRIED:
+            await self._write(timeout_s, is_routine=False)
 
     def _works(self, write: Look) -> bool:
         return self._last_fresh.ok and (write.ok or write is NOT_TRIED)

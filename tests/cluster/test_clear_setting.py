@@ -18,6 +18,16 @@ from tests.cluster.harness.waiting_commits import (
 )
 
 
+def paste(command, server):
+    environment = {
+        "PATH": f"{server.binaries.directory}:/usr/bin:/bin",
+        "PGHOST": str(server.socket_dir),
+        "PGPORT": str(server.port),
+        "PGUSER": postgres.SUPERUSER,
+    }
+    subprocess.run(["sh", "-c", command], env=environment, check=True, timeout=20)
+
+
 @pytest.mark.parametrize(
     ("setting", "statements"),
     [
@@ -42,12 +52,6 @@ async def test_command_releases_commits(installations, binaries, setting, statem
             with session(server, "insert into orders default values") as client:
                 await_waiters(server)
                 command = clear_setting_psql(await poll())
-                environment = {
-                    "PATH": f"{binaries.directory}:/usr/bin:/bin",
-                    "PGHOST": str(server.socket_dir),
-                    "PGPORT": str(server.port),
-                    "PGUSER": postgres.SUPERUSER,
-                }
-                subprocess.run(["sh", "-c", command], env=environment, check=True, timeout=20)
+                paste(command, server)
                 client.stdin.close()
                 assert client.wait(20) == 0

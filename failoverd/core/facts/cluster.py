@@ -203,7 +203,7 @@ NOT_TRIED = Look()
 
 @dataclass(frozen=True, slots=True)
 class SyncBypass:
-    """A default of `synchronous_commit` with which commits do not wait for a standby's flush."""
+    """A default of `synchronous_commit` other than `on`. Most values skip the wait for a flush."""
 
     role: str
     """The role that has the setting, or "" for all roles."""
@@ -316,7 +316,10 @@ class ServerFacts:
     sync_bypasses: tuple[SyncBypass, ...] = stored((), added=True)
     """The settings of `synchronous_commit` that skip the wait for the synchronous standbys."""
     waiting_xid: int | None = stored(None, added=True)
-    """The lowest ID of a transaction whose commit is waiting for a synchronous standby."""
+    """The ID of the oldest transaction whose commit is waiting for a synchronous standby.
+
+    COMMIT PREPARED has no ID, and is identified by its start in microseconds since 1970.
+    """
     slot_settings: SlotSettings | None = stored(None, added=True)
     is_replaying: bool = stored(False, added=True)
     """Whether a standby needs no WAL receiver yet, because it has WAL on disk or in an archive."""
@@ -340,6 +343,8 @@ class ServerFacts:
     """What logins wait for. It is looked for only after one has timed out."""
     activity: Activity | None = stored(None, added=True)
     allows_alter_system: bool = stored(True, added=True)
+    remote_apply_defaults: tuple[SyncBypass, ...] = stored((), added=True)
+    """Where `synchronous_commit` is `remote_apply`. The keeper cannot acknowledge such commits."""
 
     @property
     def is_unused(self) -> bool:

@@ -11,6 +11,7 @@ from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness import decisions
 from failoverd.core.readiness.fixes import alter_system, here
 from failoverd.core.readiness.server_checks import enough_wal_senders
+from failoverd.core.readiness.session_checks import reset_synchronous_commit
 from failoverd.core.readiness.survey import (
     Check,
     OfCluster,
@@ -22,7 +23,7 @@ from failoverd.core.readiness.survey import (
     passes,
     warns,
 )
-from failoverd.text import listed, size, span
+from failoverd.text import listed, size, span, visible
 
 SLOW_FLUSH_S = 0.1
 LEAST_ROOM_S = 300.0
@@ -41,6 +42,7 @@ def keeper(survey: Survey) -> Check | None:
     problems = [
         *(() if report is None else _own_problems(survey, report)),
         *_placement_problems(survey),
+        *_remote_apply_problems(survey),
         *(problem for node in _promotable(survey) for problem in _node_problems(survey, node)),
     ]
     if result := combined(problems):
@@ -164,6 +166,19 @@ def _node_problems(survey: Survey, node: NodeName) -> Iterator[Check]:
             f"synchronous_commit is remote_apply on {node}, and the keeper cannot acknowledge"
             " such commits",
             alter_system(node, "synchronous_commit", "on"),
+        )
+
+
+def _remote_apply_problems(survey: Survey) -> Iterator[Check]:
+    """Warn about the roles and databases whose commits wait for a standby's replay."""
+    primary, server = survey.primary, survey.view.server(survey.primary)
+    if primary is None or server is None:
+        return
+    if defaults := [each for each in server.remote_apply_defaults if each.role or each.database]:
+        yield warns(
+            decisions.KEEPER_UNUSABLE,
+            visible(f"the keeper cannot acknowledge the commits of {listed(map(str, defaults))}"),
+            *(reset_synchronous_commit(primary, default) for default in defaults),
         )
 
 

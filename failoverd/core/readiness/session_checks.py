@@ -25,7 +25,7 @@ def synchronous_commit(survey: Survey) -> Check | None:
         return passes("no role or database skips the wait for synchronous replication")
     bypasses = server.sync_bypasses
     sentence = f"a failover can lose acknowledged commits of {listed(map(str, bypasses))}"
-    fixes = [_bypass_fix(primary, bypass) for bypass in bypasses]
+    fixes = [reset_synchronous_commit(primary, bypass) for bypass in bypasses]
     keys = [_key("synchronous_commit", bypass.role, bypass.database) for bypass in bypasses]
     if keys := [key for key in keys if not is_accepted(key, survey.accepted_differences)]:
         return warns(decisions.BYPASSES_SYNC, visible(sentence), *fixes, _acceptance(keys))
@@ -64,7 +64,8 @@ def _reset(setting: str, role: str, database: str) -> str:
     return f"alter role {sql_identifier(role) if role else 'all'}{scope} reset {setting}"
 
 
-def _bypass_fix(primary: NodeName, bypass: SyncBypass) -> Fix:
+def reset_synchronous_commit(primary: NodeName, bypass: SyncBypass) -> Fix:
+    """Return the fix that removes such a default."""
     statements = [_reset("synchronous_commit", bypass.role, bypass.database)]
     if not (bypass.role or bypass.database):
         statements += ["alter system set synchronous_commit = on", RELOAD]

@@ -119,8 +119,16 @@ verb_synchronous() {
 		write_settings "$before"
 		not_done not_set "$names: $output"
 	}
+	[ -z "$names" ] || printf '%s\n' "$PROMPT_REPLIES" | sql 2 >/dev/null || :
 	finish 0 set ""
 }
+
+# Before version 19, a WAL sender releases the commits that a new setting allows only when its receiver
+# replies, which new WAL prompts. The daemon's polls do the same, but may have no session on a full
+# server. The pause lets the WAL senders reload.
+PROMPT_REPLIES="set synchronous_commit = local;
+select pg_sleep(0.2), pg_logical_emit_message(true, 'failoverd', 'write check')
+ where exists (select from pg_stat_get_activity(null) where wait_event = 'SyncRep');"
 
 # Request a checkpoint without waiting for it. It continues after this program exits.
 verb_checkpoint() {

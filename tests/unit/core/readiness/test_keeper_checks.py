@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from failoverd.core.facts.cluster import SyncBypass
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.recovery_time import FailoverTiming
@@ -74,6 +75,7 @@ def test_healthy_keeper_is_described_and_shared_disk_is_only_mentioned():
 
 
 GIVEN_UP = whole(keeper=keeper(set_aside=("/wal/aside",)), given_up_wal=frozenset({"/wal/aside"}))
+APPLIES = SyncBypass("shop", "", "remote_apply")
 REFUSED = finds(keeper_logins={PG1: "", PG2: "no pg_hba.conf entry"})
 
 
@@ -90,6 +92,7 @@ REFUSED = finds(keeper_logins={PG1: "", PG2: "no pg_hba.conf entry"})
         ([keeper_at("127.0.0.1")], "warn", "host of pg1, so losing that host can lose", "host"),
         ([keeper_at("192.0.2.12")], "warn", "host of pg2", "host"),
         ([setting(PG1, "synchronous_commit", "remote_apply")], "warn", "remote_apply", "= on"),
+        ([sees(PG1, remote_apply_defaults=(APPLIES,))], "warn", "role shop", 'role "shop" reset'),
         ([setting(PG2, "max_wal_senders", "1")], "fail", "none for the keeper", "senders = 4"),
         ([REFUSED], "fail", "entry), so commits would hang after a failover", "setup --keeper"),
         ([REFUSED, policy(synchronous_strict=False)], "warn", "log in to pg2", "setup --keeper"),
