@@ -64,9 +64,19 @@ def arming_to_renew(machine: Machine) -> Arming | None:
 
 
 def skips_renewals(machine: Machine, policy: Policy) -> bool:
-    """Return whether renewals pause because the primary is stalled (rule 36)."""
+    """Return whether renewals pause because the primary is stalled (rule 36), or left to its host.
+
+    The watcher leaves a crash to a daemon that renews (rule 19j), but a daemon that cannot write
+    its journal decides nothing.
+    """
     arming = machine.dead_man
-    if arming is None or not (arming.lease and arming.can_prove):
+    if arming is None or not arming.lease:
+        return False
+    report = machine.view.report(arming.node)
+    is_down = not report.heard and report.host.facts is not None and not report.host.facts.processes
+    if is_down and machine.view.journal_failing:
+        return True
+    if not arming.can_prove:
         return False
     is_unseen = policy.max_unseen_writes_s is not None and leaves_lease_to_watcher(machine, policy)
     return is_unseen or is_failover_imminent(machine, policy)

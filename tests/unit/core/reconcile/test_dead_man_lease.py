@@ -15,6 +15,7 @@ from failoverd.core.reconcile.dead_man_lease import (
     arming_to_renew,
     awaits_probe_before_stop,
     is_worth_holding,
+    skips_renewals,
     stays_armed_on_stop,
 )
 from failoverd.core.reconcile.dead_man_status import why_no_proof, why_not_armed
@@ -33,7 +34,7 @@ from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.results import Fenced, StillAlive
 from failoverd.core.state.states import Blocked, Electing, Fencing, Reverting, Suspect, Watching
 from failoverd.journal.codec import decode, encode
-from tests.support.builders import FAILED, HERE, PG1, PG2, PG3, gone, proof, says
+from tests.support.builders import FAILED, HERE, PG1, PG2, PG3, dead, gone, proof, says, view
 from tests.support.lease import (
     LEASE,
     UNATTENDED_TRIO,
@@ -304,6 +305,22 @@ def test_lease_is_renewed_unless_a_failover_may_be_waiting_for_it(build, state, 
     cluster = build()
     assert isinstance(cluster.state, state)
     assert (arming_to_renew(cluster.machine) is not None) is is_renewed
+
+
+@pytest.mark.parametrize(
+    ("node", "journal_error", "is_skipped"),
+    [
+        (dead(), "hangs", True),
+        (dead(), "", False),
+        (primary(), "hangs", False),
+        (gone(), "hangs", False),
+    ],
+    ids=["crash", "journal works", "primary works", "only the link may be down"],
+)
+def test_daemon_without_a_journal_leaves_a_crash_to_the_watcher(node, journal_error, is_skipped):
+    cluster = leased_cluster()
+    seen = replace(view(node, witness(), None, cluster.at), journal_failing=journal_error)
+    assert skips_renewals(replace(cluster.machine, view=seen), cluster.policy) is is_skipped
 
 
 def test_lease_is_not_renewed_after_a_freeze_or_a_promotion_request():
