@@ -83,9 +83,19 @@ class Ledger:
                 argv, stdin=subprocess.PIPE, stdout=log, stderr=errors, cwd="/",
                 env=host.environment(UNPRIVILEGED), start_new_session=self.settings.on_every_node,
             )  # fmt: skip
+        self._send(json.dumps(asdict(self.settings)))
+
+    def _send(self, line: str) -> None:
         assert self._process.stdin is not None
-        self._process.stdin.write(json.dumps(asdict(self.settings)).encode() + b"\n")
+        self._process.stdin.write(f"{line}\n".encode())
         self._process.stdin.flush()
+
+    def pause(self) -> None:
+        """Begin no further write, but keep the sessions open."""
+        self._send("pause")
+
+    def resume(self) -> None:
+        self._send("resume")
 
     @property
     def notices_within_s(self) -> float:

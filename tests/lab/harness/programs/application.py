@@ -1,6 +1,7 @@
 """The lab's only client. It commits single rows, and logs each acknowledged commit.
 
 It reads its settings as one JSON line on standard input and runs until standard input is closed.
+The further lines `pause` and `resume` stop and continue the writes, while the sessions stay open.
 After each acknowledgement, and never before, it prints `id time node timeline sent`, with Unix
 times. An id whose outcome is unknown is not reused. It runs as a separate program and imports
 nothing from the tests or the product.
@@ -17,7 +18,7 @@ import os
 import sys
 import time
 import traceback
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -50,6 +51,8 @@ class Settings:
     reconnect_pause_s: float = 0.02
     session_lifetime_s: float | None = None
     """After how long a session is replaced, as a pool does, or None to keep it until it fails."""
+    statements: Sequence[str] = ()
+    """What each write runs instead of the insert, with `{id}` for its id."""
 
     @property
     def interval_s(self) -> float:
@@ -111,8 +114,18 @@ async def find_writable(settings: Settings) -> Session | None:
     return chosen
 
 
+async def write(settings: Settings, session: Session, number: int) -> None:
+    if not settings.statements:
+        await session.connection.execute("insert into ledger values ($1)", number)
+    for statement in settings.statements:
+        await session.connection.execute(statement.format(id=number))
+
+
 async def write_for_ever(
-    settings: Settings, ids: Iterator[int], connect: Callable[[], Awaitable[Session | None]]
+    settings: Settings,
+    ids: Iterator[int],
+    connect: Callable[[], Awaitable[Session | None]],
+    may_write: asyncio.Event,
 ) -> None:
     # An ordinary application keeps durable records, and catches up after an outage. The writers
     # on every node only observe, so they add neither disk load nor bursts.
@@ -125,10 +138,11 @@ async def write_for_ever(
         if session is None:
             await asyncio.sleep(settings.reconnect_pause_s)
             continue
+        await may_write.wait()
         number, sent_at = next(ids), time.time()
         try:
             async with asyncio.timeout(settings.write_timeout_s):
-                await session.connection.execute("insert into ledger values ($1)", number)
+                await write(settings, session, number)
         except FAILURES:
             session.connection.terminate()
             session = None
@@ -145,6 +159,13 @@ async def write_for_ever(
         await asyncio.sleep(due - time.monotonic())
 
 
+async def follow_input(may_write: asyncio.Event) -> None:
+    """Pause and resume the writers as told, until standard input is closed."""
+    may_write.set()
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        {"pause": may_write.clear, "resume": may_write.set}[line.strip()]()
+
+
 async def main() -> None:
     settings = Settings(**json.loads(sys.stdin.readline()))
     ids = itertools.count(settings.first_id)
@@ -152,11 +173,12 @@ async def main() -> None:
         connectors = [functools.partial(open_session, settings, node) for node in settings.nodes]
     else:
         connectors = [functools.partial(find_writable, settings)]
+    may_write = asyncio.Event()
     writers = [
-        asyncio.create_task(write_for_ever(settings, ids, connect))
+        asyncio.create_task(write_for_ever(settings, ids, connect, may_write))
         for connect in connectors * settings.writers
     ]
-    ended = asyncio.create_task(asyncio.to_thread(sys.stdin.read))
+    ended = asyncio.create_task(follow_input(may_write))
     finished, _ = await asyncio.wait([ended, *writers], return_when=asyncio.FIRST_COMPLETED)
     for writer in finished - {ended}:
         traceback.print_exception(writer.exception())
