@@ -146,9 +146,9 @@ harm: .venv/ready ## check that no harmless condition of `make detection` stops 
 	$(BIN)/pytest --numprocesses $(or $(LABS),3) --dist loadgroup --verbose -m campaign \
 	  tests/lab/safeguards/test_harm.py $(if $(ONLY),-k '$(ONLY)')
 
-ways-out: .venv/ready ## end the primary in every situation, and follow only the steps of `status`; resumable (root; SEEDS=100, FIRST, LABS=3, ONLY=words; DRAWN=1 draws faults instead)
+ways-out: .venv/ready ## end the primary in every situation, and follow only the steps of `status`; resumable (root; SEEDS=100, FIRST, LABS=3, ONLY=words, AGAIN=1; DRAWN=1 draws loads and faults instead)
 	$(BIN)/python -m tests.lab.ways_out.campaign --seeds $(or $(SEEDS),100) --first $(or $(FIRST),1) --labs $(or $(LABS),3) \
-	  $(if $(ONLY),--only $(ONLY)) $(if $(DIRECTORY),--directory $(DIRECTORY)) $(if $(DRAWN),--drawn) $(if $(PATRONI),--patroni)
+	  $(if $(ONLY),--only $(ONLY)) $(if $(DIRECTORY),--directory $(DIRECTORY)) $(if $(AGAIN),--again) $(if $(DRAWN),--drawn) $(if $(PATRONI),--patroni)
 
 long-run: .venv/ready ## FAULTS=200 of those scenarios in random order on one cluster; resumes where it stopped (root; SEED, MINUTES)
 	$(BIN)/python -m tests.lab.unattended.long_run --faults $(or $(FAULTS),200) --seed $(or $(SEED),1) \

@@ -18,14 +18,15 @@ from bench.page import write
 from bench.saved_results import results_directory
 from tests.lab.ways_out.campaign import Trial, run_labs
 from tests.lab.ways_out.clusters import Layout
-from tests.lab.ways_out.drawn_faults import PRIMARY, DrawnFault
+from tests.lab.ways_out.drawn_faults import DrawnCase
+from tests.lab.ways_out.events import PRIMARY, Fault
 from tests.lab.ways_out.resources import CRAWLS, ERRORS, HANGS
 
 PAIR, LASTS_S, LABS = Layout(has_keeper=False), 31, 3
 FAULTS = {
-    "its data disk hangs": DrawnFault(PRIMARY, "disk", "data", HANGS, LASTS_S, PAIR),
-    "its data disk returns I/O errors": DrawnFault(PRIMARY, "disk", "data", ERRORS, 1, PAIR),
-    "half of its packets are lost": DrawnFault(PRIMARY, "link", "all+both", CRAWLS, LASTS_S, PAIR),
+    "its data disk hangs": Fault(PRIMARY, "disk", "data", HANGS, LASTS_S),
+    "its data disk returns I/O errors": Fault(PRIMARY, "disk", "data", ERRORS, 1),
+    "half of its packets are lost": Fault(PRIMARY, "link", "all+both", CRAWLS, LASTS_S),
 }
 
 
@@ -38,7 +39,7 @@ def main() -> int:
     parser.add_argument("--write", type=Path, help="the page to update")
     options = parser.parse_args()
     trials_of = {
-        title: [Trial(number, fault, options.directory) for number in range(options.trials)]
+        title: [Trial(n, DrawnCase(PAIR, fault), options.directory) for n in range(options.trials)]
         for title, fault in FAULTS.items()
     }
     run_labs([trial for trials in trials_of.values() for trial in trials], LABS)

@@ -15,8 +15,8 @@ from tests.lab.harness.clusters.quick import QuickCluster
 from tests.lab.harness.hosts.powered import DebianServer
 from tests.lab.harness.hosts.server import PORT
 from tests.lab.harness.operators.safeguards import watchers
-from tests.lab.ways_out.drawn_faults import longest_outage_s
 from tests.lab.ways_out.resources import CRAWLS, ERRORS, GONE, HANGS, KINDS
+from tests.lab.ways_out.verdict import longest_outage_s
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(400)]
 

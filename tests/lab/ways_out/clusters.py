@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.lab.harness.clusters.booted import RECOVERY_S
-from tests.lab.harness.clusters.installed import InstalledCluster
+from tests.lab.harness.clusters.installed import InstalledCluster, kept_asynchronous
 from tests.lab.harness.hosts.majors import prepare_for_pg_upgrade, programs_of_conda
 from tests.lab.harness.hosts.powered import DebianServer, PoweredServer
 from tests.lab.harness.lab import Lab
@@ -23,15 +23,20 @@ from tests.lab.harness.lab import Lab
 DOMAIN = "db.test"
 NEXT_MAJOR = 17
 """The version to which an operator finishes an upgrade."""
+PREPARED_TRANSACTIONS = 200
+"""The limit on them. A client leaves one behind whenever it gives up between the two phases."""
 
 
 @dataclass(frozen=True, slots=True)
 class Layout:
     has_keeper: bool
     standbys: int = 1
+    is_default: bool = False
+    """Whether the cluster has the default replication, which is `managed` with the keeper."""
 
     def __str__(self) -> str:
-        return f"{'pair' if self.standbys == 1 else 'trio'}{'-keeper' if self.has_keeper else ''}"
+        replication = "-default" if self.is_default else "-keeper" if self.has_keeper else ""
+        return f"{'pair' if self.standbys == 1 else 'trio'}{replication}"
 
 
 def publish_names(cluster: InstalledCluster, servers: Iterable[PoweredServer]) -> None:
@@ -97,6 +102,12 @@ def _create_images(layout: Layout, directory: Path) -> None:
 def _install(cluster: InstalledCluster, layout: Layout) -> None:
     cluster.create_cluster()
     prepare_for_pg_upgrade(cluster.servers[0])
+    if layout.is_default:
+        for server in reversed(cluster.servers):  # A standby's limit must not be the lower one.
+            server.sql(f"alter system set max_prepared_transactions = {PREPARED_TRANSACTIONS}")
+            server.systemctl("restart", server.service)
+        for standby in cluster.servers[1:]:
+            standby.wait_until_streaming()
     cluster.prepare_login()
     publish_names(cluster, cluster.servers)
     for host in cluster.hosts:
@@ -107,4 +118,7 @@ def _install(cluster: InstalledCluster, layout: Layout) -> None:
         cluster.monitor.run(["sed", "-i", by_name, "/root/.ssh/known_hosts"])
     options = ["--yes", "--applications", "direct", *(["--keeper"] if layout.has_keeper else [])]
     names = [f"{server.name}.{DOMAIN}" for server in cluster.servers]
-    cluster.monitor.failoverd("setup", *options, *names, timeout_s=300)
+    with contextlib.nullcontext() if layout.has_keeper else kept_asynchronous(cluster.servers[-1]):
+        cluster.monitor.failoverd("setup", *options, *names, timeout_s=300)
+    if layout.is_default:
+        cluster.reconfigure({"synchronous": "managed"})

@@ -52,6 +52,7 @@ class Operator:
         self.failures: dict[Failure, str] = {}
         """The first failure of each kind."""
         self.performed: list[Step] = []
+        """The steps taken. Those that were to end an outage have their Unix time in `at`."""
         self._last_text = ""
 
     def fail(self, kind: Failure, detail: str) -> None:
@@ -138,7 +139,7 @@ class Operator:
             if step["action"] == Action.BRING_BACK and server in self._world.lost:
                 self._world.note(f"{server.name} is lost for good.")
                 return False
-            self.performed.append(step)
+            self.performed.append({**step, "at": time.time()})
             self.perform(step)
         return True
 

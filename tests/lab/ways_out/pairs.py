@@ -45,6 +45,8 @@ class Result:
     lost_commits: int
     took_s: float
     """The time from the primary's end until writes worked or the operator gave up."""
+    aimed_at: str = ""
+    """The step of failoverd at which a second event struck, if it struck at one."""
 
     @property
     def commands(self) -> int:

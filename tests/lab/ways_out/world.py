@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import shlex
+import subprocess
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -13,7 +14,6 @@ from tests.lab.harness.checks.commits import Commit
 from tests.lab.harness.clusters.installed import InstalledCluster
 from tests.lab.harness.faults.power_cuts import COMMAND_LOG
 from tests.lab.harness.hosts.powered import PoweredServer
-from tests.support.waiting import NotYetError
 
 STEADY_S = 2.0
 """Writes count as working once they have been acknowledged for this long."""
@@ -106,7 +106,7 @@ def _in_recovery(server: PoweredServer) -> bool | None:
         return None
     try:
         return server.in_recovery
-    except NotYetError:
+    except (AssertionError, subprocess.TimeoutExpired):  # On a failed disk, psql cannot run.
         return None
 
 
