@@ -236,7 +236,10 @@ def _record_synchronous(
     if is_set and change.standby is None and not change.names:
         machine = replace(machine, memory=after_releasing_commits(machine.memory))
     at = in_seconds(now, RETRY_S if is_set else URGENT_RETRY_S)
-    return replace(machine, synchronous=replace(change, attempt=change.attempt + 1, retry_at=at))
+    change = replace(change, attempt=change.attempt + 1, retry_at=at)
+    return replace(
+        machine, synchronous=replace(change, written_at=now.monotonic if is_set else None)
+    )
 
 
 def _record_fence(machine: Machine, reply: Replied, effect: effects.Fence, now: Now) -> Machine:

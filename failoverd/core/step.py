@@ -97,6 +97,7 @@ from failoverd.core.commands.operator_commands import apply_command
 from failoverd.core.effect_results import is_awaited, record_answer
 from failoverd.core.facts.values import Instant, Now
 from failoverd.core.failover.dead_man_fence import after_late_thaw
+from failoverd.core.failover.fallback import update_fallback
 from failoverd.core.failover.host_shutdown import update_shutdown_maintenance
 from failoverd.core.failover.power_off import settle_power_off
 from failoverd.core.failover.presumed_primary import revise_presumption
@@ -225,6 +226,7 @@ BEFORE_TRANSITION: tuple[tuple[On, Callable[[Machine, Inputs], Machine]], ...] =
     # The logical slots use the progress that this records, and a refresh waits for its change.
     (On.POLL_OUTSIDE_FAILOVER, lambda m, i: update_sync_standbys(m, i.policy)),
     (On.POLL_OUTSIDE_FAILOVER, lambda m, i: update_keep_from(m, i.policy)),
+    (On.POLL_OUTSIDE_FAILOVER, lambda m, i: update_fallback(m, i.policy)),
     (On.POLL_OUTSIDE_FAILOVER, lambda m, i: update_logical_slots(m, i.now, i.policy)),
     (On.POLL_OUTSIDE_FAILOVER, lambda m, i: update_derived(m, i.policy)),
     (On.POLL_OUTSIDE_FAILOVER, lambda m, i: update_wal_retention(m, i.now, i.policy)),

@@ -14,7 +14,6 @@ from collections.abc import Iterator
 
 from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, FailsOver
 from failoverd.core.facts.cluster import Outcome
-from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.logical_slots import SlotCopy
 from failoverd.core.facts.values import NodeName
 from failoverd.core.failover.dead_man_fence import standbys_counted_on
@@ -29,7 +28,7 @@ from failoverd.core.failover.salvage import (
     timeline_to_skip,
 )
 from failoverd.core.failover.switchover import successors_to_verify
-from failoverd.core.failover.sync_setting import is_strict, setting_at_promotion, strict_receivers
+from failoverd.core.failover.sync_setting import first_commit_waits, is_strict, setting_at_promotion
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.crash_restarts import restart_effects
 from failoverd.core.reconcile.dead_man import arm_effects, disarm_effects
@@ -135,7 +134,7 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
             )  # fmt: skip
             return (promote,)
         case states.Confirming(candidate=candidate):
-            waits = is_strict(machine, policy) and KEEPER not in strict_receivers(policy, candidate)
+            waits = first_commit_waits(machine, policy, candidate)
             return (effects.Confirm(candidate, machine.memory.timeline, waits),)
         case states.Settling(primary=primary):
             # Prepare the new primary immediately, before it removes WAL that the standbys need.

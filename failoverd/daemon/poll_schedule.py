@@ -173,7 +173,13 @@ class PollSchedule:
         write_every_s = self._pace.interval_s(policy.write_check_interval_s, now)
         may_relapse = machine.memory.commit_stall is not None and not report.is_slow
         is_hanging = report.write.outcome is Outcome.TIMED_OUT
-        if in_doubt or is_stalled_primary or may_relapse or is_hanging:
+        if (
+            in_doubt
+            or is_stalled_primary
+            or may_relapse
+            or is_hanging
+            or _may_need_fallback(machine)
+        ):
             write_every_s = 0.0
         write = policy.write_check and is_primary and soon - self._wrote_at >= write_every_s
         fresh_every_s = self._pace.interval_s(policy.fresh_interval_s, now)
@@ -230,6 +236,13 @@ class PollSchedule:
             or (since_s >= DOWN_HOST_EVERY_S and _may_be_down(machine, name))
             or needs_boot_id(machine, name)
         )
+
+
+def _may_need_fallback(machine: Machine) -> bool:
+    """Return whether every receiver is late, for which the primary's own disk may be to blame."""
+    progress, guarantee = machine.memory.keeping.values(), machine.memory.promise
+    is_awaited = machine.manages_sync_standbys and guarantee is not None and bool(progress)
+    return is_awaited and not any(receiver.is_prompt for receiver in progress)
 
 
 LONGEST_SLOWDOWN = 4

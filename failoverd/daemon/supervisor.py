@@ -29,7 +29,7 @@ from failoverd.core.reconcile.dead_man_lease import (
     awaits_probe_before_stop,
     stays_armed_on_stop,
 )
-from failoverd.core.reconcile.sync_standbys import unnamed_receivers
+from failoverd.core.reconcile.sync_standbys import setting_without_keeper, unnamed_receivers
 from failoverd.core.state.daemon_restart import follower_machine, newer_machine, take_over_machine
 from failoverd.core.state.effects import SetSynchronous
 from failoverd.core.state.events import (
@@ -350,7 +350,12 @@ class Supervisor:
         """On shutdown, disarm the dead-man switch and restore the full list of receivers."""
         if not (self._stopping and self._journaled.leads):
             return
-        has_work = self.machine.synchronous or unnamed_receivers(self.machine, self.policy)
+        must_fall_back = setting_without_keeper(self.machine, self.policy) is not None
+        has_work = (
+            must_fall_back
+            or self.machine.synchronous
+            or unnamed_receivers(self.machine, self.policy)
+        )
         stop = DaemonStops(self._is_restart)
         if not (self._disarm_pending or has_work) or not await self._step(stop, group):
             return

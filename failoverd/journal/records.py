@@ -125,7 +125,7 @@ def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[False
             suspected = ()
         elif (index := _alarm_ended_by(timed, alarms)) is not None:
             alarms[index] = replace(alarms[index], told=(*alarms[index].told, timed))
-        elif _turns_read_only(timed.entry, alarms):
+        elif timed.entry.ends_commit_wait or _turns_read_only(timed.entry, alarms):
             alarms.append(FalseAlarm(number, (timed,)))
         elif timed.entry.from_state is StateName.STARTING and timed.entry.down_s_ago is not None:
             alarms.append(FalseAlarm(number, (timed,)))  # It was down while the daemon was away.

@@ -357,6 +357,8 @@ class SynchronousStatus(TypedDict):
     """The command that allows asynchronous commits while the daemon is paused or stopped."""
     strict_warning: str
     """That commits will begin to wait once `strict` is enforced again. Empty if they will not."""
+    wait_warning: NotRequired[str]
+    """What would make commits wait, if they depend on a single receiver. Otherwise empty."""
 
 
 class KeeperStatus(TypedDict):

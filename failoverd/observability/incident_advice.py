@@ -107,6 +107,8 @@ def _timeline_step(records: TimedEntries, new: str) -> str:
 def _step_after_recovery(head: IncidentSummary, primary: str) -> str:
     if head["diagnosis"] == "read_only":
         return "failoverd took no action, because `default_transaction_read_only` was on."
+    if head["diagnosis"] == "sync_blocked":
+        return "Find out why too few standbys or keepers acknowledged commits (docs/keeper.md)."
     if head.get("was_down"):
         return (
             f"Look for the cause in the server log of {primary}. If that host was cut off, its"

@@ -81,7 +81,9 @@ def _until_recovery(records: TimedEntries) -> OutageLength:
     end = _Moment(at, last_failed, None if entry.commits_hang else at, not entry.outage_has_gap)
     if entry.down_s_ago is not None:
         start = start._replace(latest=at - min(entry.down_s_ago, entry.failed_s_ago or 0.0))
-    if not entry.restarts and all(e.diagnosis not in _SEEN_DOWN for _, e in records):
+    if not (entry.restarts or entry.ends_commit_wait) and all(
+        e.diagnosis not in _SEEN_DOWN for _, e in records
+    ):
         # A primary that was only unreachable may have served other clients all the time.
         start = start._replace(latest=at, is_observed=False)
     return _length(start, end)

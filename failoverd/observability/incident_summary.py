@@ -120,7 +120,7 @@ def summary(cluster: str, number: Number, records: TimedEntries) -> IncidentSumm
         "outcome": outcome(records),
         "blocked": block is not None,
         "trigger": str(decided.trigger),
-        "diagnosis": decided.diagnosis,
+        "diagnosis": Diagnosis.SYNC_BLOCKED if first.ends_commit_wait else decided.diagnosis,
         "switch_fired": decided.switch_fired,
         "was_down": any(e.diagnosis in _DOWN or e.down_s_ago is not None for _, e in records),
         "announced_restore": adoption is not None and adoption[1].is_announced_restore,

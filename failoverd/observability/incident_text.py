@@ -180,6 +180,8 @@ def outage_without_failover(incident: IncidentSummary) -> str:
     if incident["outcome"] != "false_alarm":
         return ""
     primary, is_busy = incident["old_primary"] or "the primary", incident["diagnosis"] == "busy"
+    if incident["diagnosis"] == "sync_blocked":
+        return f"commits on {primary} waited for synchronous replication"
     # An older daemon reports only the first diagnosis.
     was_down = incident.get(
         "was_down", incident["diagnosis"] in ("crashed", "stopped", "recovering")

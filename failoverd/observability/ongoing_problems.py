@@ -167,8 +167,6 @@ class Ongoing:
     _caught_up_at: dict[NodeName, Instant] = field(default_factory=dict)
     """When each standby was last seen streaming, with all of the primary's WAL replayed."""
     _writes: WriteWatch = field(default_factory=WriteWatch)
-    _waiting: tuple[int, Instant] | None = None
-    """The oldest commit that waits for a synchronous standby, and when it was first seen."""
 
     def stepped(self, event: Event, after: Machine, now: Now) -> None:
         self.keeper.stepped(after, now.monotonic)
@@ -180,7 +178,8 @@ class Ongoing:
         if isinstance(event, Observed):
             self._observe(after)
             self.partition.observed(after)
-        waiting_since = self._waiting[1] if self._waiting else now.monotonic
+        wait = after.memory.commit_wait
+        waiting_since = now.monotonic if wait is None else wait.since
         hangs_since = waiting_since if self.commits_hang(after) else None
         self._writes.stepped(after, now.monotonic, hangs_since)
 
@@ -201,10 +200,6 @@ class Ongoing:
                 self.free_bytes[node] = facts.free_bytes
             elif node != name and not report.host.look.ok:
                 self.free_bytes.pop(node, None)  # The loss of the host is a problem of its own.
-        if primary is None or primary.waiting_xid is None:
-            self._waiting = None
-        elif self._waiting is None or self._waiting[0] != primary.waiting_xid:
-            self._waiting = primary.waiting_xid, primary.seen_at
 
     def replay_lag_s(self, node: NodeName, server: ServerFacts) -> float | None:
         """Return the age of a standby's data, which does not grow while the primary is idle."""
@@ -216,8 +211,8 @@ class Ongoing:
 
     def commits_hang(self, machine: Machine) -> bool:
         """Return whether too few standbys acknowledge commits, or one commit keeps waiting."""
-        primary, waiting = machine.view.server(machine.memory.primary), self._waiting
-        if primary is not None and waiting and primary.seen_at - waiting[1] >= STALLED_S:
+        primary, wait = machine.view.server(machine.memory.primary), machine.memory.commit_wait
+        if primary is not None and wait is not None and wait.lasted_s >= STALLED_S:
             return True
         return machine.diagnosis is Diagnosis.SYNC_BLOCKED or lacks_synchronous_standbys(machine)
 

@@ -82,6 +82,8 @@ def node_notes(status: Status) -> Iterator[str]:
             notes.append(f"{window['by']} put {name} into maintenance: {window['reason']}")
         yield from filter(None, notes)
     yield from filter(None, [keeper_line(status)])
+    if "synchronous" in status:
+        yield from filter(None, [status["synchronous"].get("wait_warning")])
     rolling = status.get("rolling_restart")
     if rolling is not None and rolling["step"] == "stopped":
         yield f"To resume the rolling restart: {rolling['command']}"

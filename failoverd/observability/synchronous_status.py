@@ -14,20 +14,20 @@ from failoverd.observability.ongoing_problems import Ongoing
 
 def synchronous_status(machine: Machine, policy: Policy, ongoing: Ongoing) -> SynchronousStatus:
     guarantee, relaxed = machine.memory.promise, machine.relaxed
-    is_weakened = guarantee is None or guarantee.void or guarantee.impostor is not None
     mode = "managed" if policy.synchronous_managed else "unmanaged"
     waits = ongoing.commits_hang(machine)
     may_wait = waits or may_hang_unseen(machine)
     release = synchronous.command_for_waiting_commits(machine, policy) if may_wait else ""
     return {
         "mode": "strict" if policy.synchronous_strict else mode,
-        "in_force": guarantee is not None and guarantee.kept is not None and not is_weakened,
+        "in_force": guarantee is not None and guarantee.is_dependable and not machine.fallback,
         "bypasses": [] if guarantee is None else list(map(str, guarantee.bypasses)),
         "relaxed_by": None if relaxed is None else relaxed.by,
         "relaxed_until": None if relaxed is None else relaxed.until,
         "why_commits_wait": synchronous.why_commits_wait(machine, policy) if waits else "",
         "command": release,
         "command_by_hand": synchronous.command_by_hand(machine),
+        "wait_warning": "" if waits else synchronous.foreseen_wait(machine, policy),
         "strict_warning": synchronous.strict_warning(machine, policy),
     }
 

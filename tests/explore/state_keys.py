@@ -127,7 +127,13 @@ def _stall(stall: CommitStall | None) -> Hashable:
 
 def _receivers_away_s(memory: Memory) -> Hashable:
     return tuple(
-        None if progress.away_since is None else min(4, int(progress.seen_at - progress.away_since))
+        (
+            None
+            if progress.away_since is None
+            else min(4, int(progress.seen_at - progress.away_since)),
+            None if progress.goal is None else min(4, int(progress.seen_at - progress.goal.since)),
+            progress.is_prompt,
+        )
         for progress in memory.keeping.values()
     )
 

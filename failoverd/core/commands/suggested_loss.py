@@ -16,6 +16,9 @@ def stays_within_limit(loss: WalLoss, machine: Machine, policy: Policy) -> bool:
 
     An unreachable primary may keep writing while the operator reads the suggested command.
     """
+    guarantee = machine.memory.promise
+    if policy.synchronous_managed and not (loss.nothing or (guarantee and guarantee.is_dependable)):
+        return False
     is_growing = machine.diagnosis is Diagnosis.UNREACHABLE and policy.max_unseen_writes_s is None
     rate = machine.memory.peak_wal_rate if is_growing and not loss.proven else 0.0
     return loss.lost_bytes + int(rate * OPERATOR_REACTION_S) <= policy.max_data_loss_bytes

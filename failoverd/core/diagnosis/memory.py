@@ -143,6 +143,21 @@ class CommitStall:
 
 
 @dataclass(frozen=True, slots=True)
+class CommitWait:
+    """The time for which commits have been seen to wait for a synchronous receiver."""
+
+    commit: int
+    began_after: Instant | None
+    """When the previous probe, which did not show this commit, read the primary."""
+    since: Instant
+    seen_at: Instant
+
+    @property
+    def lasted_s(self) -> float:
+        return self.seen_at - self.since
+
+
+@dataclass(frozen=True, slots=True)
 class Outage:
     """A period in which the primary has not been seen to work. A time is None if it is unknown."""
 
@@ -312,6 +327,7 @@ class Memory:
     doubt: Doubt | None = stored(None, on_restart=CLEAR, timer=None)
     overload: Overload = stored(factory=Overload, added=True, on_restart=CLEAR, timer=None)
     commit_stall: CommitStall | None = stored(None, added=True, on_restart=CLEAR, timer=None)
+    commit_wait: CommitWait | None = stored(None, added=True, on_restart=CLEAR, timer=None)
     outage: Outage | None = stored(None, added=True, on_restart=CLEAR, timer=None)
     writable_since: Mapping[NodeName, Instant] = stored(
         factory=dict[NodeName, Instant], on_restart=CLEAR, timer=None

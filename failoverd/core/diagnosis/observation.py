@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from failoverd.core.diagnosis.calibration import update_calibrations
+from failoverd.core.diagnosis.commit_wait import track_commit_wait
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.diagnosis.node_identity import has_other_version, remember_installation
 from failoverd.core.diagnosis.replay import update_replays
@@ -130,6 +131,7 @@ def _remember_primary(memory: Memory, report: NodeReport, policy: Policy) -> Mem
         invalidated_slots=frozenset(s.name for s in server.slots if s.wal_status == LOST),
         required=server.limits or memory.required,
         application_names=_application_names(memory, server, policy),
+        commit_wait=track_commit_wait(memory, server),
         primary_lsn=lsn,
         primary_lsn_at=lsn_at,
         peak_wal_rate=rate,

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 
 from failoverd.core.facts.cluster import Sender, SyncBypass
 from failoverd.core.facts.storage import CLEAR, RETRY, stored
-from failoverd.core.facts.values import Instant, Lsn, NodeName, WallTime
+from failoverd.core.facts.values import Instant, Lsn, NodeName, Timeline, WallTime
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +119,11 @@ class SyncGuarantee:
         return next((guarantee for guarantee in self.history if guarantee.in_force), None)
 
     @property
+    def is_dependable(self) -> bool:
+        """Return whether the named receivers are known to have every acknowledged commit."""
+        return self.kept is not None and not self.void and self.impostor is None
+
+    @property
     def history(self) -> tuple[SyncGuarantee, ...]:
         """Return this guarantee and all that still apply, newest first."""
         return (self,) if self.in_force or self.earlier is None else (self, *self.earlier.history)
@@ -189,6 +194,16 @@ def _count_flushed(requirement: Requirement, senders: tuple[Sender, ...], since:
 
 
 @dataclass(frozen=True, slots=True)
+class FlushGoal:
+    """The primary's state at an earlier poll, with which a receiver has yet to catch up."""
+
+    position: Lsn
+    since: Instant
+    commit: int | None
+    """The oldest commit that was waiting then, if this receiver alone should release it."""
+
+
+@dataclass(frozen=True, slots=True)
 class ManagedStandbys:
     """The replication progress of one standby, as the primary's pg_stat_replication shows it."""
 
@@ -196,6 +211,9 @@ class ManagedStandbys:
     seen_at: Instant
     away_since: Instant | None
     """Since when the standby has been stalled, or None if it is caught up or making progress."""
+    goal: FlushGoal | None = stored(None, added=True)
+    is_prompt: bool = stored(False, added=True)
+    """Whether the standby has flushed all the WAL that the primary had at the previous poll."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,6 +228,17 @@ class SyncChange:
     retry_at: Instant | None = stored(None, on_restart=CLEAR, timer=RETRY)
     standby: NodeName | None = stored(None, added=True)
     """The standby whose dormant setting is changed, or None for the primary."""
+    written_at: Instant | None = stored(None, added=True, on_restart=CLEAR, timer=None)
+    """When the host last confirmed that it has written this value."""
+
+
+@dataclass(frozen=True, slots=True)
+class Fallback:
+    """A period in which the primary may have the only usable copy of acknowledged commits."""
+
+    timeline: Timeline
+    needs_standby: bool
+    """Whether commits have waited for a replay, so that the keeper cannot acknowledge them."""
 
 
 @dataclass(frozen=True, slots=True)

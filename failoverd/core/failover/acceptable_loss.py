@@ -74,12 +74,15 @@ def judge_loss(
         reason = shrunken[0]
     refusal = next((refusal for refusal in refusals if refusal is not None), None)
     promise = memory.promise
+    if terms.needs_guarantee and not (promise is not None and promise.is_dependable):
+        reason = _why_not_accepted(loss, position, memory, terms)
     if refusal is not None and terms.synchronous_overruled:
         return replace(loss, sentence=f"{loss.sentence}; {OVERRULED_CAVEAT}"), reason
     if promise is not None and (promise.void or promise.impostor is not None):
         caveat = WEAKENED_CAVEAT if promise.impostor is None else promise.impostor.sentence
         loss = replace(loss, sentence=f"{loss.sentence}; {caveat}")
-        reason = None if reason is None else f"{reason}; {caveat}"
+        is_repeated = terms.needs_guarantee and promise.impostor is None
+        reason = reason if reason is None or is_repeated else f"{reason}; {caveat}"
     elif promise is not None and promise.kept is not None and refusal is None and promise.bypasses:
         # Those sessions chose to risk their commits, but a server-wide setting leaves no guarantee.
         bypasses = listed(map(str, promise.bypasses))
@@ -108,6 +111,17 @@ OVERRULED_CAVEAT = (
 WEAKENED_CAVEAT = (
     "acknowledged commits may be missing, since commits did not wait for enough standbys"
 )
+
+
+def _why_not_accepted(
+    loss: WalLoss, position: Lsn, memory: Memory, terms: ElectionTerms
+) -> str | None:
+    """Return why no command covers a loss that synchronous replication does not rule out."""
+    if terms.loss_accepted:
+        terms = replace(terms, max_loss_bytes=terms.accepted_bytes)
+    elif not terms.synchronous_overruled:
+        return f"may lack acknowledged commits that only {memory.primary} has"
+    return _why_loss_too_large(loss, position, memory, terms)
 
 
 def _why_loss_too_large(

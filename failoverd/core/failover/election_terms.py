@@ -56,6 +56,8 @@ class ElectionTerms:
     """Whether to skip the `max_unseen_writes` check, because it passed before the power-off."""
     synchronous_overruled: bool = False
     """Whether an operator passed `--overrule-synchronous`, which risks synchronous commits."""
+    needs_guarantee: bool = False
+    """Whether the loss limits are off, because failoverd manages synchronous replication."""
     keeper: KeptWal | None = None
     """The keeper's WAL on the old primary's history, or None if it is not available."""
     from_keeper: bool = False

@@ -59,6 +59,7 @@ def election_terms(
         stops_within_s=_unseen_bound_s(policy) if by_dead_man else None,
         unseen_accepted=by_ladder and not (readable or by_dead_man),
         may_leave_site=policy.leaves_site,
+        needs_guarantee=policy.synchronous_managed,
     )
     if incident is None:
         return terms

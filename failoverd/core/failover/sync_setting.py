@@ -15,7 +15,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Sequence
 
-from failoverd.core.facts.keeper import KEEPER, KeeperState
+from failoverd.core.facts.keeper import KEEPER, KeeperState, is_keeper
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.facts.values import NodeName
 from failoverd.core.failover.kept_wal import keeper_name, observed_keeper
@@ -42,6 +42,8 @@ def sync_setting(
 ) -> str:
     """Return the setting for `primary`, given the available standbys and possibly KEEPER."""
     promotable = [n for n, node in sorted(policy.nodes.items()) if n != primary and not node.never]
+    if not (promotable or policy.synchronous_strict):
+        return ""  # No standby could use the keeper's WAL, so waiting for it protects nothing.
     keeper = [name] if policy.keeper and (name := keeper_name(machine)) else []
     remote = remote_receivers(policy, primary)
     is_enough = len(remote.intersection(available)) >= policy.synchronous_count
@@ -129,12 +131,23 @@ def has_fallen_back(machine: Machine, policy: Policy, setting: str) -> bool:
 def setting_at_promotion(machine: Machine, policy: Policy, candidate: NodeName) -> str | None:
     """Return the setting that a standby must have when it is promoted, or None to leave its own.
 
-    No standby streams from it yet. The keeper can acknowledge its first commit.
+    No standby streams from it yet, so the keeper acknowledges its first commit. Without the keeper,
+    that commit waits until another frozen standby has been repointed.
     """
     if not policy.synchronous_managed:
         return None
     is_ready = machine.keeper_frozen is not None or not machine.in_procedure
-    return sync_setting(machine, policy, candidate, [KEEPER] if is_ready else [])
+    followers = machine.frozen if machine.in_procedure else machine.standbys(policy)
+    available = [*followers] if may_lower_setting(machine, policy) else []
+    return sync_setting(machine, policy, candidate, [*available, KEEPER] if is_ready else available)
+
+
+def first_commit_waits(machine: Machine, policy: Policy, candidate: NodeName) -> bool:
+    """Return whether a promoted standby can commit only once another standby follows it."""
+    if is_strict(machine, policy):
+        return KEEPER not in strict_receivers(policy, candidate)
+    required = parse_setting(setting_at_promotion(machine, policy, candidate) or "")
+    return required is not None and sum(map(is_keeper, required.names)) < required.count
 
 
 def format_setting(count: int, names: Sequence[str]) -> str:

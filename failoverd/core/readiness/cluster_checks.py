@@ -271,7 +271,7 @@ _BY_SETUP = here(
 def _loss_limit_fixes(survey: Survey) -> tuple[Fix, ...]:
     """Suggest data loss limits that allow a failover when a busy primary's host is lost."""
     policy = survey.policy
-    if policy.synchronous_strict or (policy.synchronous_managed and not policy.max_data_loss_bytes):
+    if policy.synchronous_managed:
         return (_RESTORE_RECEIVERS,)
     if not policy.max_data_loss_bytes:
         return (

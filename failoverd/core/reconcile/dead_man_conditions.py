@@ -106,8 +106,9 @@ def wanted_standbys(
     election = trial_election(None, machine, policy)
     if election.candidate is None:
         return election.sentence
-    too_much = _why_loss_too_large(machine, policy, election)
-    if too_much:
+    guarantee = machine.memory.promise
+    has_limits = not policy.synchronous_managed or (guarantee and guarantee.is_dependable)
+    if has_limits and (too_much := _why_loss_too_large(machine, policy, election)):
         return too_much
     # WAL cannot be salvaged from a host that is unreachable long enough for the switch to fire.
     without_disk = trial_election(None, machine, policy, disk_is_lost=True)

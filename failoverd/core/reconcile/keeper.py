@@ -11,9 +11,10 @@ from dataclasses import replace
 from failoverd.core.diagnosis.impostors import senders_named
 from failoverd.core.diagnosis.streaming import has_missed_failover, streams_on
 from failoverd.core.facts.cluster import ControlState, ServerFacts
-from failoverd.core.facts.keeper import KEEPER, KeeperOrder
+from failoverd.core.facts.keeper import DEFAULT_SEGMENT_BYTES, KEEPER, KeeperOrder, KeeperState
 from failoverd.core.facts.reserved_names import slot_name
 from failoverd.core.facts.values import Lsn, NodeName, Timeline
+from failoverd.core.failover.fallback import may_fall_back, with_fallback
 from failoverd.core.failover.kept_wal import kept_across
 from failoverd.core.failover.sync_setting import remote_receivers
 from failoverd.core.policy import Policy
@@ -90,41 +91,45 @@ def update_keep_from(machine: Machine, policy: Policy) -> Machine:
             _keep_from(machine, primary, group) for group in standby_groups(machine, policy)
         )
         keep_from = min(filter(None, positions), default=None)
-        if (
-            memory.keep_from is None
-            and keep_from
-            and _would_fill_keeper(machine, keep_from)
-            and not _completes_absent_standby(machine, primary, keep_from, policy)
-        ):
-            return machine
+        if keep_from and memory.keep_from is None:
+            if not _may_stop_dropping(machine, primary, keep_from, policy):
+                return machine
+        elif keep_from and _must_drop(machine, keep_from) and may_fall_back(machine, policy):
+            machine, keep_from = with_fallback(machine), None
     if keep_from == memory.keep_from:
         return machine
     return replace(machine, memory=replace(memory, keep_from=keep_from))
 
 
-def _would_fill_keeper(machine: Machine, position: Lsn) -> bool:
-    """Return whether the WAL from `position` on takes more than half of the keeper's room.
+def _must_drop(machine: Machine, position: Lsn) -> bool:
+    """Return whether the keeper can go on only by giving up the WAL from `position` on."""
+    report = machine.keeper_seen
+    if report is None or report.wal is None:
+        return False
+    # While it still streams, a standby that is within one segment makes room soon enough.
+    margin_bytes = 0 if report.state is KeeperState.FULL else DEFAULT_SEGMENT_BYTES
+    is_filled = report.lacks_room and report.wal.end - position > margin_bytes
+    return is_filled or (report.state is KeeperState.GAP and position <= report.wal.end)
+
+
+def _may_stop_dropping(
+    machine: Machine, primary: ServerFacts, position: Lsn, policy: Policy
+) -> bool:
+    """Return whether a keeper that drops its oldest WAL should hold it from `position` on again.
 
     Without a standby, the keeper uses all its space. If it stopped dropping WAL as soon as one
     appeared, commits would wait until that standby had caught up.
     """
-    report = machine.keeper_seen
-    if report is None or report.wal is None or not report.used_bytes:
-        return False
-    return report.wal.end - max(position, report.wal.start) > report.room_bytes // 2
-
-
-def _completes_absent_standby(
-    machine: Machine, primary: ServerFacts, position: Lsn, policy: Policy
-) -> bool:
-    """Return whether no standby is catching up, and the keeper has all WAL from `position` on.
-
-    A daemon with an empty journal does not know that the keeper has been holding that WAL.
-    """
     report, standbys = machine.keeper_seen, standbys_served_by_keeper(machine, policy)
-    if any(_streamed_position(machine, primary, node) for node in standbys):
+    is_catching_up = any(_streamed_position(machine, primary, node) for node in standbys)
+    if report is None or report.wal is None:
+        return True
+    if machine.fallback is not None and (not is_catching_up or _must_drop(machine, position)):
         return False
-    return report is not None and report.wal is not None and report.wal.start <= position
+    # A daemon with an empty journal does not know that the keeper has held an absent standby's WAL.
+    if not report.used_bytes or (not is_catching_up and report.wal.start <= position):
+        return True
+    return report.wal.end - max(position, report.wal.start) <= report.room_bytes // 2
 
 
 def standbys_served_by_keeper(machine: Machine, policy: Policy) -> list[NodeName]:
@@ -163,7 +168,7 @@ def standby_groups(machine: Machine, policy: Policy) -> list[list[NodeName]]:
 def _keep_from(machine: Machine, primary: ServerFacts, standbys: list[NodeName]) -> Lsn | None:
     streaming = [_streamed_position(machine, primary, node) for node in standbys]
     if not standbys or any(streaming):
-        return min(filter(None, streaming), default=None)
+        return _slowest_to_serve(machine, sorted(filter(None, streaming)))
     memory, report = machine.memory, machine.keeper_seen
     known = {n: at for n in standbys if (at := _last_position(machine, primary, n)) is not None}
     if memory.keep_from is None or report is None:
@@ -176,6 +181,18 @@ def _keep_from(machine: Machine, primary: ServerFacts, standbys: list[NodeName])
         if position > end and memory.standby_timelines.get(node) == memory.timeline
     )
     return max([memory.keep_from, *ahead])
+
+
+def _slowest_to_serve(machine: Machine, positions: list[Lsn]) -> Lsn | None:
+    """Return the lowest of these sorted positions from which the keeper can afford to hold WAL.
+
+    One standby with that WAL is enough for a failover, so a slower one must not fill the keeper.
+    """
+    wal = None if machine.keeper_seen is None else machine.keeper_seen.wal
+    served = (
+        p for p in positions if wal is None or (wal.start <= p and not _must_drop(machine, p))
+    )
+    return next(served, max(positions, default=None))
 
 
 def _streamed_position(machine: Machine, primary: ServerFacts, node: NodeName) -> Lsn | None:

@@ -21,7 +21,7 @@ from failoverd.core.facts.cluster import ServerFacts
 from failoverd.core.facts.logical_slots import HOLD_SLOT, LOST, SYNCHRONIZES_SINCE, is_set_up
 from failoverd.core.facts.values import NodeName, Now, is_due
 from failoverd.core.policy import Mode, Policy
-from failoverd.core.reconcile.sync_standbys import note_progress
+from failoverd.core.reconcile.receiver_progress import note_progress
 from failoverd.core.state import results
 from failoverd.core.state.effects import MaintainSlots
 from failoverd.core.state.epochs import with_epoch, with_owned_epoch

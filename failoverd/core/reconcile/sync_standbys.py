@@ -2,32 +2,41 @@
 
 A receiver is removed once it has failed to keep up for as long as the primary's failure threshold,
 and added as soon as it streams again. If commits may then be acknowledged that no receiver has, the
-journal first records that the synchronous guarantee has ended. Source: PostgreSQL documentation,
-"Synchronous Replication".
+journal first records that the synchronous guarantee has ended (failover/fallback.py). Source:
+PostgreSQL documentation, "Synchronous Replication".
 
 Nobody adds a receiver during a pause or after the daemon has stopped, so both begin by putting all
-of them back. A pause does that once, and then leaves the setting to the operator.
+of them back. A pause does that once, and then leaves the setting to the operator. A daemon that
+stops also falls back if commits need the keeper, because its host may be shutting down.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 
-from failoverd.core.diagnosis.impostors import senders_named
-from failoverd.core.diagnosis.streaming import has_missed_failover, streams_on
+from failoverd.core.diagnosis.streaming import streams_on
 from failoverd.core.facts.cluster import ServerFacts
 from failoverd.core.facts.keeper import KEEPER, is_keeper
 from failoverd.core.facts.sync_guarantee import (
-    ManagedStandbys,
     SyncChange,
     SyncGuarantee,
     parse_setting,
 )
 from failoverd.core.facts.values import NodeName
+from failoverd.core.failover.fallback import may_fall_back, with_fallback
 from failoverd.core.failover.kept_wal import keeper_name
-from failoverd.core.failover.sync_setting import format_setting, strict_receivers, sync_setting
+from failoverd.core.failover.sync_setting import (
+    format_setting,
+    may_lower_setting,
+    strict_receivers,
+    sync_setting,
+)
 from failoverd.core.policy import Mode, Policy
+from failoverd.core.reconcile.receiver_progress import (
+    available_receivers,
+    note_progress,
+    waits_for_replay,
+)
 from failoverd.core.state.events import DaemonStops, Event
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Paused, Starting
@@ -47,21 +56,68 @@ def update_sync_standbys(machine: Machine, policy: Policy) -> Machine:
         machine = note_progress(machine, report.server, policy)
         if machine.restores_receivers and isinstance(machine.state, Paused | Starting):
             return machine
-        wanted = sync_setting(
-            machine, policy, report.name, _available(machine, report.server, policy)
-        )
-        if isinstance(machine.state, Paused) and _only_removes_names(current, wanted):
-            wanted = current
+        wanted = _wanted_setting(machine, report.server, policy)
     else:
         wanted = _without_keeper(current)
     if _requirement(current) != _requirement(wanted):
         return _request(machine, policy, current, wanted)
-    machine = _confirm_in_force(machine, report.server)
+    if not _manages_setting(machine, policy) or _is_overwritten(machine, current):
+        machine = _confirm_in_force(machine, report.server)
     promise = machine.memory.promise
-    if promise and promise.pending and _manages_setting(machine, policy) and not machine.paused_by:
+    is_in_doubt = promise is not None and (promise.pending or promise.void)
+    if is_in_doubt and _manages_setting(machine, policy) and not machine.paused_by:
         # A change that is no longer wanted may still take effect, unless it is overwritten.
         return _with_change(machine, _change_to(machine, current, lowers=False))
     return _with_change(machine, _dormant_change(machine, policy))
+
+
+def _wanted_setting(machine: Machine, primary: ServerFacts, policy: Policy) -> str:
+    current, available = (
+        primary.synchronous_standby_names,
+        available_receivers(machine, primary, policy),
+    )
+    wanted = sync_setting(machine, policy, machine.primary_report.name, available)
+    if _is_fallback(current, wanted, machine, policy) and not may_fall_back(machine, policy):
+        return current
+    is_put_off = isinstance(machine.state, Paused) and _only_removes_names(current, wanted)
+    return current if is_put_off else wanted
+
+
+def _is_fallback(current: str, wanted: str, machine: Machine, policy: Policy) -> bool:
+    """Return whether commits would wait for fewer receivers than now, and than configured."""
+    count = _requirement(wanted)[0]
+    is_lower = count < min(_requirement(current)[0], policy.synchronous_count)
+    return is_lower and may_lower_setting(machine, policy)
+
+
+def _is_overwritten(machine: Machine, current: str) -> bool:
+    """Return whether the current value was written again before the latest probe began."""
+    change = machine.synchronous
+    if (
+        change is None
+        or change.written_at is None
+        or (change.standby, change.names) != (None, current)
+    ):
+        return False
+    return change.written_at < machine.primary_report.began_at
+
+
+def setting_without_keeper(machine: Machine, policy: Policy) -> str | None:
+    """Return the fallback that commits need before the keeper's host may go down, or None."""
+    server = machine.view.server(machine.memory.primary)
+    if (
+        server is None
+        or server.in_recovery
+        or not (policy.keeper and may_fall_back(machine, policy))
+    ):
+        return None
+    standbys = [n for n in available_receivers(machine, server, policy) if n != KEEPER]
+    streaming = [n for n in standbys if machine.memory.keeping[n].flushed is not None]
+    wanted = sync_setting(machine, policy, machine.primary_report.name, streaming)
+    change = machine.synchronous
+    requested = change.names if change is not None and change.standby is None else ""
+    settings = server.synchronous_standby_names, requested
+    return wanted if any(_is_fallback(s, wanted, machine, policy) for s in settings) else None
 
 
 def restore_receivers(before: Machine, machine: Machine, event: Event, policy: Policy) -> Machine:
@@ -80,7 +136,10 @@ def restore_receivers(before: Machine, machine: Machine, event: Event, policy: P
     current = server.synchronous_standby_names
     # The last probe does not show a change that is in flight.
     is_new, promise = not isinstance(before.state, Paused), machine.memory.promise
-    if change is not None and change.standby is None and (is_new or not change.attempt):
+    is_final = isinstance(event, DaemonStops) and not event.is_restart
+    if is_final and (lowered := setting_without_keeper(machine, policy)) is not None:
+        latest = lowered
+    elif change is not None and change.standby is None and (is_new or not change.attempt):
         latest = change.names
     elif unnamed_receivers(machine, policy) or (change and promise and promise.pending):
         latest = current
@@ -128,8 +187,9 @@ def _request(machine: Machine, policy: Policy, current: str, wanted: str) -> Mac
     (count, names), (wanted_count, wanted_names) = _requirement(current), _requirement(wanted)
     # After a name is removed, an earlier commit may be on none of the receivers that are left. A
     # failover then either honors both settings until they have caught up, or neither.
-    honors_both = policy.synchronous_strict or policy.keeper or policy.synchronous_from_other_site
-    lowers = wanted_count < count or not (honors_both or names <= wanted_names)
+    lowers = wanted_count < count or not (policy.synchronous_managed or names <= wanted_names)
+    if _is_fallback(current, wanted, machine, policy):
+        machine = with_fallback(machine, needs_standby=waits_for_replay(machine))
     # A poll may replace the guarantee while the change is in flight, so it is marked every time.
     promise = machine.memory.promise
     if promise is not None and lowers:
@@ -154,20 +214,20 @@ def _with_change(machine: Machine, change: SyncChange | None) -> Machine:
 def _dormant_change(machine: Machine, policy: Policy) -> SyncChange | None:
     """Return the next change of a standby's own setting, which applies once it is promoted.
 
-    With `strict`, no promotion may be asynchronous, whoever makes it. Otherwise a standby must not
-    name the keeper, which may be gone by then.
+    No promotion may be asynchronous, whoever makes it. Under `unmanaged`, a standby must not name
+    the keeper, which may be gone by then.
     """
     for report in machine.view.others(machine.primary_report.name):
         server, node = report.server, report.name
         if server is None or not streams_on(server, machine.memory) or node in machine.jobs:
             continue
         current = server.synchronous_standby_names
-        if policy.synchronous_strict:
+        if policy.synchronous_managed:
             wanted = sync_setting(
                 replace(machine, relaxed=None), policy, node, (*policy.nodes, KEEPER)
             )
         else:
-            wanted = current if policy.keeper else _without_keeper(current)
+            wanted = _without_keeper(current)
         if node in policy.nodes and _requirement(current) != _requirement(wanted):
             change = machine.synchronous
             is_same = change is not None and (change.standby, change.names) == (node, wanted)
@@ -203,60 +263,3 @@ def _confirm_in_force(machine: Machine, server: ServerFacts) -> Machine:
         )
         machine = replace(machine, memory=replace(machine.memory, promise=restarted))
     return machine
-
-
-def note_progress(machine: Machine, primary: ServerFacts, policy: Policy) -> Machine:
-    """Record for each standby, and for the keeper, whether it keeps up."""
-    memory = machine.memory
-    names = {n: memory.name_on_primary(n).lower() for n in policy.nodes if n != memory.primary}
-    if policy.keeper:
-        names[KEEPER] = keeper_name(machine)
-    keeping = {node: _keeps_up(node, names, primary, machine) for node in names}
-    if keeping == memory.keeping:
-        return machine
-    return replace(machine, memory=replace(memory, keeping=keeping))
-
-
-def _keeps_up(
-    node: NodeName, names: Mapping[NodeName, str], primary: ServerFacts, machine: Machine
-) -> ManagedStandbys:
-    """Return an updated record of whether a standby is keeping up with the primary.
-
-    A standby keeps up if it has flushed all WAL, or more WAL than at the last poll. Merely having a
-    row in pg_stat_replication is not enough, because the row remains until wal_sender_timeout.
-    """
-    before, name = machine.memory.keeping.get(node), names[node]
-    if before is not None and before.seen_at == primary.seen_at:
-        return before
-    flushed = [sender.flush_lsn for sender in senders_named(name, primary.senders)]
-    # If standbys share a name, count only as many as connected as pg_stat_replication has rows.
-    rank = sorted(other for other in names if names[other] == name).index(node)
-    flush_lsn = flushed[rank] if rank < len(flushed) else None
-    previous_lsn = before.flushed if before is not None else None
-    caught_up = flush_lsn is not None and (
-        primary.written_lsn is None or flush_lsn >= primary.written_lsn
-    )
-    advanced = flush_lsn is not None and (previous_lsn is None or flush_lsn > previous_lsn)
-    if has_missed_failover(machine.memory, node):
-        # A standby beyond the fork briefly has a streaming row each time that it reconnects.
-        caught_up = caught_up and flush_lsn == primary.written_lsn
-        advanced = advanced and previous_lsn is not None
-    if caught_up or advanced:
-        return ManagedStandbys(flush_lsn, primary.seen_at, None)
-    since = None if before is None else before.away_since
-    return ManagedStandbys(flush_lsn, primary.seen_at, primary.seen_at if since is None else since)
-
-
-def _available(machine: Machine, primary: ServerFacts, policy: Policy) -> list[NodeName]:
-    """Return the receivers that keep up, or are named and have been away only briefly."""
-    current, memory = parse_setting(primary.synchronous_standby_names), machine.memory
-    available: list[NodeName] = []
-    for node, progress in memory.keeping.items():
-        if machine.kept_out(node) or node in memory.maintenance:
-            continue
-        name = keeper_name(machine) if node == KEEPER else memory.name_on_primary(node)
-        named = current is not None and "*" not in current.names and current.covers(name)
-        away = progress.away_since
-        if away is None or (named and primary.seen_at - away < policy.threshold_s):
-            available.append(node)
-    return available

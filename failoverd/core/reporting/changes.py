@@ -17,11 +17,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from failoverd.core.diagnosis.calibration import same_start
+from failoverd.core.diagnosis.commit_wait import ended_commit_wait
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.diagnosis.restored_primary import rewound_bytes
 from failoverd.core.facts.dead_man import Arming, Phase
 from failoverd.core.failover.fence_proof import is_refuted
-from failoverd.core.failover.sync_setting import has_fallen_back, is_strict
+from failoverd.core.failover.sync_setting import has_fallen_back
 from failoverd.core.policy import Mode
 from failoverd.core.reconcile.dead_man import MAX_DISARM_ATTEMPTS
 from failoverd.core.reconcile.logical_slots import has_failover_slots
@@ -398,15 +399,42 @@ def synchronous_standbys(step: StepFacts) -> Messages:
         )
     elif has_fallen_back(after, policy, now.names):
         yield f"{change}. If the primary's site is lost, acknowledged commits may be lost."
-    elif not now.lowers:
+    elif now.lowers and after.relaxed is not None:
+        yield f"{change}. If the primary's disk is lost, acknowledged commits may be lost."
+    elif not now.lowers or after.fallback is not None:
         yield f"{change}."
-    elif is_strict(after, policy):
-        yield f"{change}, which is a shorter list than before."
     else:
-        yield (
-            f"{change}, because a synchronous standby is unavailable. If the primary fails before"
-            " another standby has caught up, acknowledged commits may be lost."
-        )
+        yield f"{change}, which is a shorter list than before."
+
+
+@TABLE.row(EntryKind.INTEGRITY, rank=55, level=LogLevel.WARNING)
+def start_of_fallback(step: StepFacts) -> Messages:
+    """Report that commits go on without protection, unless an operator has asked for that."""
+    before, after = step.before, step.after
+    if before.fallback is not None or after.fallback is None or after.relaxed is not None:
+        return
+    if before.memory.keep_from is not None and after.memory.keep_from is None:
+        cause = "The keeper cannot hold all the WAL that the standbys lack."
+    elif isinstance(step.event, events.DaemonStops):
+        cause = "Commits stop waiting for the keeper, because failoverd is stopping."
+    else:
+        cause = "Too few standbys or keepers acknowledge commits in time."
+    needed = f"a failover needs the disk of {after.memory.primary} or an operator's command"
+    yield f"{cause} Until a standby has caught up, {needed}."
+
+
+@TABLE.row(EntryKind.SYNCHRONOUS, rank=75, level=LogLevel.INFO)
+def end_of_fallback(step: StepFacts) -> Messages:
+    guarantee = step.after.memory.promise
+    if step.before.fallback and not step.after.fallback and guarantee and guarantee.is_dependable:
+        yield "Synchronous replication protects every commit again."
+
+
+@TABLE.row(EntryKind.SYNCHRONOUS, rank=98, level=LogLevel.WARNING)
+def end_of_commit_wait(step: StepFacts) -> Messages:
+    if wait := ended_commit_wait(step.before.memory, step.after.memory):
+        primary, waited = step.after.memory.primary, span(wait.lasted_s)
+        yield f"Commits on {primary} waited for synchronous replication for at least {waited}."
 
 
 def _level_of_slots(step: StepFacts) -> LogLevel:

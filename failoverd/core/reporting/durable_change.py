@@ -6,6 +6,7 @@ import operator
 from collections.abc import Mapping
 from dataclasses import fields
 
+from failoverd.core.diagnosis.commit_wait import ended_commit_wait
 from failoverd.core.diagnosis.memory import OF_ONE_PROCESS, Memory
 from failoverd.core.diagnosis.restored_primary import rewound_bytes
 from failoverd.core.diagnosis.wal_rate import NO_MATTER, capped_wal_rate
@@ -31,6 +32,8 @@ def durable_change(before: Machine, after: Machine) -> bool:
     if _durable_machine_fields(before) != _durable_machine_fields(after):
         return True
     if rewound_bytes(before.memory, after.memory) or new_lock_wait(before, after):
+        return True
+    if ended_commit_wait(before.memory, after.memory):
         return True
     if (before.memory.keep_from is None) != (after.memory.keep_from is None):
         return True

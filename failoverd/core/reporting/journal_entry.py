@@ -140,6 +140,8 @@ class JournalEntry:
     """The operator's command in words, if it was given during an incident."""
     commits_hang: bool = stored(False, added=True)
     """Whether the primary has too few synchronous standbys to acknowledge a commit."""
+    ends_commit_wait: bool = stored(False, added=True)
+    """Whether the outage that this entry ends was a wait for a synchronous receiver."""
     left_behind: Inventory = stored(factory=Inventory, added=True)
     """The unreplicated objects, such as unlogged tables, that lost data in the failover.
 

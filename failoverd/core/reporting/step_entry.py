@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from failoverd.core.diagnosis.commit_wait import ended_commit_wait
 from failoverd.core.diagnosis.diagnosis import Diagnosis, diagnose, was_stopped_by_switch
+from failoverd.core.diagnosis.memory import Outage
 from failoverd.core.diagnosis.outage import is_gap
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.values import Instant, NodeName
@@ -185,6 +187,13 @@ def _with_outage(
     elif entry.adopted and (outage := before.memory.outage):
         seen = (m.view.report(NodeName(entry.adopted)).held.ended_at for m in (before, after))
         now, has_gap, outage = max(seen), True, replace(outage, last_failed=None)
+    elif after.incident is None and (wait := ended_commit_wait(before.memory, after.memory)):
+        now, outage = (
+            after.primary_report.held.ended_at,
+            Outage(wait.began_after, wait.since, wait.seen_at),
+        )
+        has_gap = is_gap(wait.began_after, wait.since, policy) or is_gap(wait.seen_at, now, policy)
+        entry = replace(entry, ends_commit_wait=True, old_primary=after.memory.primary)
     else:
         return entry
     worked, failed, down, last_failed = (

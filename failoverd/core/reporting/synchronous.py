@@ -12,7 +12,7 @@ from failoverd.core.facts.values import NodeName
 from failoverd.core.failover.kept_wal import keeper_name, observed_keeper
 from failoverd.core.failover.presumed_primary import with_presumed_primary
 from failoverd.core.failover.salvage import ATTEMPTS
-from failoverd.core.failover.sync_setting import is_strict, strict_receivers
+from failoverd.core.failover.sync_setting import is_strict, may_lower_setting, strict_receivers
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.keeper import standbys_served_by_keeper
 from failoverd.core.reporting.outage import acknowledging_senders, lacks_synchronous_standbys
@@ -20,7 +20,7 @@ from failoverd.core.state.effects import Salvage
 from failoverd.core.state.events import Event, Replied
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.results import Salvaged
-from failoverd.text import shell_word, they
+from failoverd.text import shell_word, size, they
 
 NOT_STARTED = KeeperReport(KeeperState.CONNECTING, detail="its process is starting")
 
@@ -178,3 +178,28 @@ def strict_warning(machine: Machine, policy: Policy) -> str:
     if count >= policy.synchronous_count or lacks_synchronous_standbys(machine):
         return ""
     return f"Commits on {primary} will wait, because too few standbys or keepers are streaming"
+
+
+def foreseen_wait(machine: Machine, policy: Policy) -> str:
+    """Say what would make commits wait although failoverd runs, or once its host fails, or ""."""
+    if machine.relaxed is not None and (warning := strict_warning(machine, policy)):
+        return f"{warning}. That begins when `failoverd relax` ends."
+    server, keeper = machine.view.server(machine.memory.primary), machine.keeper_seen
+    required = None if server is None else parse_setting(server.synchronous_standby_names)
+    if server is None or server.in_recovery or required is None or keeper is None:
+        return ""
+    working = _acknowledging_names(machine, server)
+    standbys = sorted(name for name in working if not is_keeper(name))
+    adapts = may_lower_setting(machine, policy) and machine.paused_by is None
+    if len(working) != required.count:
+        return ""
+    if len(standbys) == len(working):
+        lost = " or ".join(standbys)
+        return (
+            "" if adapts else f"Commits will wait if {lost} fails, as the keeper is not streaming."
+        )
+    if adapts:
+        return "Commits depend on the keeper, so they will wait if failoverd's host fails."
+    fills = machine.memory.keep_from is not None and keeper.room_bytes
+    room = f", or after another {size(keeper.room_bytes)} of WAL" if fills else ""
+    return f"Commits depend on the keeper, so they will wait if failoverd's host goes down{room}."

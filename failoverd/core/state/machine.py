@@ -19,7 +19,7 @@ from failoverd.core.facts.evidence import Frozen, SavedSettings, WalEnd, WalLoss
 from failoverd.core.facts.keeper import KeeperReport, KeptWal
 from failoverd.core.facts.reserved_names import FROZEN_SLOT
 from failoverd.core.facts.storage import CLEAR, CUSTOM, NOW, stored
-from failoverd.core.facts.sync_guarantee import Relaxation, SyncChange
+from failoverd.core.facts.sync_guarantee import Fallback, Relaxation, SyncChange
 from failoverd.core.facts.values import (
     Epoch,
     Instant,
@@ -188,6 +188,7 @@ class Machine:
     is_giving_up_wal: bool = stored(False, added=True)
     """Whether the keeper has yet to follow that adopted primary, and so to set its WAL aside."""
     relaxed: Relaxation | None = stored(None, added=True)
+    fallback: Fallback | None = stored(None, added=True)
     restores_receivers: bool = stored(False, added=True)
     """Whether a pause has yet to put the absent receivers back into `synchronous_standby_names`."""
     keeps_slots: bool = stored(False, added=True)

@@ -176,6 +176,7 @@ def _guarantee_gap(machine: Machine, policy: Policy) -> str:
     primary = machine.memory.primary
     standbys = sum(name != primary and not node.never for name, node in policy.nodes.items())
     wanted = min(policy.synchronous_count, standbys + policy.keeper)
+    wanted = wanted if standbys or policy.synchronous_strict else 0
     if server is None or not policy.synchronous_managed or not wanted:
         return ""
     required = parse_setting(server.synchronous_standby_names)
@@ -187,7 +188,9 @@ def _guarantee_gap(machine: Machine, policy: Policy) -> str:
         return "Commits do not wait for another site."
     if guarantee and (guarantee.void or guarantee.impostor):
         return "Synchronous replication is not in force."
-    return "" if guarantee and guarantee.kept else _UNVERIFIED
+    if not (guarantee and guarantee.kept):
+        return _UNVERIFIED
+    return f"Some commits are only on {primary}." if machine.fallback else ""
 
 
 @row(Scope.WHILE_PRIMARY_WORKS, planned.while_its_node_restarts)

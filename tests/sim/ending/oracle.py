@@ -245,6 +245,9 @@ class Oracle:
         """Yield why a promotion without the primary's WAL may break a guarantee."""
         sync, promise = primary.server.sync, d.machine.memory.promise
         is_guaranteed = sync is not None and promise is not None and promise.kept is not None
+        has_fallen_back = d.machine.fallback is not None or (promise is not None and promise.void)
+        if self.policy.synchronous_managed and (has_fallen_back or not is_guaranteed):
+            yield "commits were acknowledged that no standby is known to have (rule 5k)"
         if not is_guaranteed and self.policy.max_unseen_writes_s and not self._has_switch(primary):
             yield "no dead-man switch keeps the unseen writes within max_unseen_writes"
         if sync is not None and self._may_be_only_copy((*sync.names, *self._former_receivers(d))):

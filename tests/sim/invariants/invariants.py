@@ -36,6 +36,7 @@ from failoverd.journal.codec import loads
 from tests.sim.invariants.beliefs import Beliefs
 from tests.sim.invariants.candidates import fits
 from tests.sim.invariants.claims import ClaimChecks
+from tests.sim.invariants.commits import CommitChecks
 from tests.sim.invariants.dead_man import DeadManChecks
 from tests.sim.invariants.failovers import DaemonHistory, Failovers
 from tests.sim.invariants.followers import FollowerChecks
@@ -87,6 +88,7 @@ class Invariants:
         self.followers = FollowerChecks(world, self.fail, daemons)
         self.recovery = RecoveryChecks(world, self.fail)
         self.receivers = ReceiverChecks(world, self.fail, daemons)
+        self.commits = CommitChecks(world, self.fail, daemons)
         self.slots = SlotChecks(world, self.fail)
         self.handovers = HandoverChecks(world, self.fail)
         self.armed_at_freeze: set[tuple[str, int]] = set()
@@ -128,7 +130,7 @@ class Invariants:
                     self.losses.sample(d)
                 if d.machine.gates:
                     self.recovery.sample(d)
-            if (d.policy.keeper or d.policy.synchronous_strict) and (alive or d.store is None):
+            if d.policy.synchronous_managed and (alive or d.store is None):
                 self.receivers.sample(d)
             outcomes = {name: connect_outcome(world, d.name, name) for name in world.hosts}
             self.visibility.sample(d.name, outcomes, saw_well, alive=alive)
@@ -142,6 +144,7 @@ class Invariants:
         match what, about:
             case "acknowledged", (Acknowledged() as commit, Server() as server):
                 self.receivers.acknowledged(commit, server)
+                self.commits.acknowledged(commit, server)
                 self._one_acknowledges(server)
             case "wrote", Server() as server:
                 self.begun.wrote_at[server.name] = self.world.now
@@ -204,10 +207,11 @@ class Invariants:
                     d.session_died(host.name)
             case "rejoining", Host() as host:
                 self.recovery.starting(host)
+                self.commits.overwriting(host.server)
             case "keeper released", Keeper() as keeper:
                 self.receivers.released(keeper)
             case "setting changed by hand", _:
-                self.receivers.was_changed_by_hand = True
+                self.receivers.was_changed_by_hand = self.commits.is_setting_cleared = True
                 self.receivers.suspend()
             case _:
                 pass
@@ -250,6 +254,7 @@ class Invariants:
         if writers:
             self.fail(f"{d.name} asks {server.name} to promote, and {writers} can take commits")
         self.receivers.asked(server, d)
+        self.commits.asked(server, d)
         wrong = fits(self.world, server, effect, d, self.of(d).stood)
         if wrong is not None:
             self.fail(wrong)
@@ -380,6 +385,7 @@ class Invariants:
         self.beliefs.saw(d, due)
         self.recovery.stepped(d, due)
         self.receivers.stepped(d, due)
+        self.commits.stepped(due)
         self.slots.stepped(due)
         self.handovers.stepped(d, due)
         self.losses.rejoins_early(d, due, is_excused=self.receivers.was_changed_by_hand)

@@ -1,4 +1,4 @@
-"""Checks `synchronous: strict` and the keeper (rules 5 and 27)."""
+"""Checks synchronous replication and the keeper (rules 5 and 27)."""
 
 from __future__ import annotations
 
@@ -39,6 +39,8 @@ class ReceiverChecks:
         """The commits that no promotion may lose."""
         self.longest_wait_s = 0.0
         """The longest time that a commit has waited on a running primary."""
+        self._dropped_up_to = 0
+        """How much WAL the keeper has given up in fallbacks that were journaled."""
         self._caught_up: set[tuple[NodeName, int]] = set()
         """Each standby and timeline on which the daemon has seen it with all the keeper's WAL."""
         self._waits_since: dict[tuple[str, int], float] = {}
@@ -94,7 +96,9 @@ class ReceiverChecks:
 
     def _check_weakening_was_journaled(self, server: Server) -> None:
         d = self.daemons[0] if self.daemons else None
-        if d is None or d.journaled is None or not d.policy.keeper or self.was_changed_by_hand:
+        if d is None or d.journaled is None or self.was_changed_by_hand:
+            return
+        if not d.policy.synchronous_managed or self.daemons[1:]:
             return
         memory = d.journaled.memory
         is_promised = memory.promise is not None and memory.promise.kept and not memory.promise.void
@@ -117,6 +121,9 @@ class ReceiverChecks:
             self.fail(f"{server.name} is asked to promote, and the keeper is not detached")
         if self.is_strict and server.sync is None:
             self.fail(f"{server.name} is asked to promote, and its commits would not wait")
+        has_keeper = d.machine.keeper_frozen is not None and bool(d.machine.keeper_frozen.name)
+        if has_keeper and server.sync is None and not self.world.hosts[server.name].disk_full:
+            self.fail(f"{server.name} is asked to promote, and would not wait for the keeper")
         if incident is not None and incident.overrule_synchronous:
             self.guaranteed.intersection_update(server.wal)
         if lost := sorted(self.guaranteed.difference(server.wal, self.world.erased)):
@@ -136,7 +143,11 @@ class ReceiverChecks:
             return
         if any(server.is_from_snapshot for server in self.world.servers()):
             return  # As after any restore, a node lacks WAL that it was known to have.
-        primary = self.world.server(keeper.order.node)
+        primary, journaled = self.world.server(keeper.order.node), self.daemons[0].journaled
+        if journaled is not None and journaled.fallback is not None:
+            self._dropped_up_to = directory.start
+        if directory.start <= self._dropped_up_to:
+            return
         if any(directory.start <= fork for _, fork in primary.history):
             return  # The promoted node had that WAL as a standby, which allowed its release.
         positions = self._standby_positions(primary)
@@ -224,7 +235,7 @@ class ReceiverChecks:
 def unprotected(world: World, d: Daemon) -> str | None:
     """Describe what keeps the commits of a repaired cluster from being synchronous, if anything."""
     machine, policy, keeper = d.machine, d.policy, world.keeper
-    if policy.mode is Mode.OBSERVE or not (policy.synchronous_strict or policy.keeper):
+    if policy.mode is Mode.OBSERVE or not policy.synchronous_managed:
         return None
     primary, promise = world.server(machine.primary_report.name), machine.memory.promise
     standbys = [
@@ -246,6 +257,10 @@ def unprotected(world: World, d: Daemon) -> str | None:
         return None
     if promise is None or not promise.in_force or promise.void or primary.sync is None:
         return f"{d.name} does not rely on synchronous replication"
+    if machine.fallback is not None:
+        return f"the fallback of {d.name} does not end"
+    if unset := [server.name for server in standbys if server.sync is None]:
+        return f"commits on {unset} would not wait after a promotion by hand"
     if keeper is not None and keeper.name not in primary.sync.names:
         return f"{primary.name} does not accept the keeper's acknowledgments"
     return None

@@ -20,7 +20,7 @@ RECEIVERS = of(
         "Relaxation(command.by, command.until)", "Relaxation(command.by, command.until + 1e9)",
      "`failoverd relax` never ends."),
     ("promoted-asynchronous",
-        "    return sync_setting(machine, policy, candidate, [KEEPER] if is_ready else [])\n", '    return ""\n',
+        "    return sync_setting(machine, policy, candidate, [*available, KEEPER] if is_ready else available)\n", '    return ""\n',
      "With `strict`, a standby is promoted with an empty setting."),
     ("standby-setting-left-empty",
         "        if node in policy.nodes and _requirement(current) != _requirement(wanted):\n", "        if False:\n",

@@ -140,13 +140,16 @@ def _absent_receivers(plan: Planned) -> Scenarios:
         yield f"{word}, max_size is reached", plan(cut, strict=strict, keeper_records=24)
     down = Fault(8.0, "power loss", "a standby", 15.0)
     yield "the standby is down, max_size is reached", plan(down, keeper_records=24)
+    yield "managed, the standby is down, max_size is reached", plan(
+        down, strict=False, keeper_records=24, longest_wait_s=5.0
+    )  # fmt: skip
     lost = replace(DISK_LOST, at=23.0)
     yield "managed, a full disk, then the primary is lost", plan(
-        replace(cut, lasts=15.0), full, lost, strict=False, failovers=1
+        replace(cut, lasts=15.0), full, lost, strict=False, failovers=0, unattended=False
     )  # fmt: skip
     yield "managed, a full disk, then the primary is replaced and returns", plan(
         replace(cut, lasts=15.0), full, Fault(22.99, "power loss", "writer", 14.0),
-        strict=False, failovers=1, trouble_ends=50.0,
+        strict=False, trouble_ends=50.0,
     )  # fmt: skip
     relax = Fault(14.0, "order", "relax")
     yield "relaxed while the keeper is full", plan(cut, full, relax, longest_wait_s=7.0)

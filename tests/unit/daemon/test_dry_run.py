@@ -62,11 +62,13 @@ def test_dry_run_reports_refusal_and_has_no_steps_without_candidate():
     assert dry_run(daemon)["steps"] == []
 
 
-def test_managed_synchronous_replication_is_disabled_before_promotion():
+def test_managed_setting_is_written_before_promotion():
     policy = replace(TRIO, synchronous_managed=True)
     document = dry_run(watching(policy), policy)
     promote = next(step for step in document["steps"] if step["step"] == "promote")
-    assert promote["commands"][0] == "alter system set synchronous_standby_names = ''"
+    assert (
+        promote["commands"][0] == "alter system set synchronous_standby_names = 'ANY 1 (\"pg3\")'"
+    )
 
 
 def test_cli_prints_dry_run_as_numbered_steps():

@@ -96,14 +96,18 @@ def names(sync, *keeping):
     return healthy(sync=sync, senders=senders)
 
 
+def on_primary(effects):
+    return [e for e in effects if isinstance(e, SetSynchronous) and e.node == PG1]
+
+
 def test_standby_is_removed_from_and_added_to_sync_list_on_every_outage():
     driven = Driven(watching(MANAGED, primary=names(BOTH, PG2, PG3)))
     visit = driven.course.machine.visit
     for _ in range(3):
         dropped = []
         for _ in range(6):
-            dropped += driven.sees(names(BOTH, PG2), streaming(), gone())
-        assert [e.names for e in dropped if isinstance(e, SetSynchronous)] == [ONE]
+            dropped += on_primary(driven.sees(names(BOTH, PG2), streaming(), gone()))
+        assert [e.names for e in dropped] == [ONE]
         driven.answers(dropped[0], SynchronousSet(WORDS))
         driven.sees(names(ONE, PG2), streaming(), gone())
         named = driven.sees(names(ONE, PG2, PG3), streaming(), streaming())
@@ -119,7 +123,7 @@ def test_pending_effect_is_not_restarted_when_it_is_wanted_again():
     assert [effect.names for effect in effects] == [BOTH]
     for _ in range(3):
         assert driven.sees(names(ONE, PG2, PG3), streaming(), streaming()) == ()
-    assert driven.sees(names(BOTH, PG2, PG3), streaming(), streaming()) == ()
+    assert on_primary(driven.sees(names(BOTH, PG2, PG3), streaming(), streaming())) == []
     assert driven.sees(names(ONE, PG2, PG3), streaming(), streaming()) == ()
 
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.diagnosis.observation import observe
+from failoverd.core.facts.evidence import WalLoss
 from failoverd.core.facts.sync_guarantee import SyncGuarantee, update_guarantee
 from failoverd.core.facts.values import Lsn
 from failoverd.core.failover.election import elect
@@ -14,17 +15,19 @@ from failoverd.core.failover.election_terms import ElectionTerms
 from failoverd.core.policy import NodePolicy
 from failoverd.core.reporting.journal_entry import EntryKind
 from failoverd.core.reporting.step_report import report_step
-from failoverd.core.state.effects import Promote, SetSynchronous
+from failoverd.core.state.effects import Promote, Salvage, SetSynchronous
 from failoverd.core.state.events import Observed
-from failoverd.core.state.results import SynchronousSet
+from failoverd.core.state.results import Salvaged, SynchronousSet
 from tests.support.builders import (
     FAILED,
     HERE,
     HOSTS,
+    PG1,
     PG2,
     PG3,
     TRIO,
     WORDS,
+    crashed,
     cut_off,
     dead,
     gone,
@@ -50,7 +53,7 @@ def primary(names, *senders, lsn=HERE):
 
 
 def asked(daemon):
-    return [e.names for e in daemon.asked(SetSynchronous)]
+    return [e.names for e in daemon.asked(SetSynchronous) if e.node == PG1]
 
 
 def both_named():
@@ -126,7 +129,7 @@ def test_priority_never_standby_is_not_named():
     assert asked(watching(policy, primary=primary("", member(PG2), member(PG3)))) == [ONE]
 
 
-def test_lost_standby_is_dropped_after_threshold_and_voids_guarantee():
+def test_lost_standby_is_dropped_after_threshold_and_both_values_are_honored():
     daemon = both_named()
     assert daemon.machine.memory.promise is not None
     assert daemon.machine.memory.promise.in_force
@@ -135,9 +138,8 @@ def test_lost_standby_is_dropped_after_threshold_and_voids_guarantee():
     for _ in range(4):
         daemon.sees(primary(BOTH, member(PG2)), streaming(), gone())
     assert asked(daemon) == [ONE]
-    assert daemon.machine.synchronous is not None
-    assert daemon.machine.synchronous.lowers
-    assert daemon.machine.memory.promise.void
+    promise = daemon.machine.memory.promise
+    assert (promise.standby_names, promise.pending, promise.void) == (BOTH, ONE, False)
 
 
 def test_unreachable_standby_with_stalled_sender_is_dropped():
@@ -163,11 +165,11 @@ def test_dropping_standby_is_journaled_in_same_step():
         daemon.sees(primary(BOTH, member(PG2)), streaming(), gone())
         event = Observed(daemon.machine.view)
         entry = report_step(before, event, daemon.machine, MANAGED).entry
-        if daemon.machine.synchronous is not None:
+        if asked(daemon):
             break
     assert entry is not None
     assert entry.kind is EntryKind.SYNCHRONOUS
-    assert "acknowledged commits may be lost" in entry.sentence
+    assert entry.sentence == f"Commits will wait for {ONE}."
 
 
 def test_losing_all_standbys_clears_names():
@@ -186,16 +188,17 @@ def test_failed_change_is_retried_and_successful_change_awaits_observation():
     daemon.answered(SetSynchronous, SynchronousSet(WORDS)).wakes(3)
     assert asked(daemon) == []
     daemon.sees(primary(ONE, member(PG2)), streaming(), gone())
-    assert daemon.machine.synchronous is None
+    assert daemon.machine.synchronous.standby == PG2
 
 
 def test_interrupted_change_survives_daemon_restart():
     daemon = one_dropped()
     daemon.restarted()
     assert daemon.machine.memory.promise is not None
-    assert daemon.machine.memory.promise.void
-    daemon.sees(primary(BOTH, member(PG2)), streaming(), gone())
-    assert asked(daemon) in ([ONE], [])
+    assert daemon.machine.memory.promise.pending == ONE
+    for _ in range(5):
+        daemon.sees(primary(BOTH, member(PG2)), streaming(), gone())
+    assert asked(daemon) == [ONE]
 
 
 def test_lowered_guarantee_is_in_force_once_standby_catches_up():
@@ -216,15 +219,10 @@ def elected(daemon, limit):
     return elect(seen, memory, MANAGED, ElectionTerms(limit))
 
 
-def test_crash_under_lowered_guarantee_applies_loss_limit():
-    daemon = one_dropped()
-    strict = elected(daemon, 100)
-    assert strict.candidate is None
-    assert "acknowledged commits may be missing" in strict.refused[PG2]
-    lenient = elected(daemon, 10_000_000)
-    assert lenient.candidate == PG2
-    assert lenient.loss is not None
-    assert "acknowledged commits may be missing" in lenient.loss.sentence
+def test_standby_that_is_being_dropped_must_respond_whatever_the_loss_limit():
+    election = elected(one_dropped(), 10_000_000)
+    assert election.candidate is None
+    assert "2 of these standbys must respond" in election.refused[PG2]
 
 
 def test_standby_being_added_counts_towards_quorum_immediately():
@@ -236,9 +234,10 @@ def test_standby_being_added_counts_towards_quorum_immediately():
     assert "2 of these standbys must respond" in election.refused[PG2]
 
 
-def test_promotion_clears_names_only_if_managed():
-    daemon = three_promoting(MANAGED)
-    assert [e.synchronous for e in daemon.asked(Promote)] == [""]
+def test_first_commit_waits_for_the_other_standby_only_if_managed():
+    daemon = crashed(MANAGED).fenced().froze({PG2: HERE, PG3: HERE - 10})
+    daemon.answered(Salvage, Salvaged(WalLoss(0, True, "no data is lost"), WORDS))
+    assert [e.synchronous for e in daemon.asked(Promote)] == ['ANY 1 ("pg3")']
     daemon = three_promoting()
     assert [e.synchronous for e in daemon.asked(Promote)] == [None]
 

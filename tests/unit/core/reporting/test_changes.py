@@ -9,10 +9,11 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis
+from failoverd.core.diagnosis.memory import CommitWait
 from failoverd.core.facts.cluster import LockSession, LockWait, Outcome
 from failoverd.core.facts.evidence import Evidence
 from failoverd.core.facts.maintenance import Maintenance
-from failoverd.core.facts.sync_guarantee import Relaxation, SyncChange
+from failoverd.core.facts.sync_guarantee import Fallback, Relaxation, SyncChange, SyncGuarantee
 from failoverd.core.facts.values import Epoch, TargetName, WallTime
 from failoverd.core.reporting import changes
 from failoverd.core.reporting.change_table import LogLevel, StepFacts
@@ -67,6 +68,8 @@ FAILED = Replied(0, Redirect(PG2), EffectFailed("failed", Evidence("no answer"))
 FORKED = {PG2: "has WAL that the primary lacks"}
 GAVE_UP = {PG2: ServerRestart(RestartPhase.GAVE_UP, False, "pg2 does not start")}
 LOWERED = SyncChange("", lowers=True)
+FALLEN_BACK = replace(CALM, fallback=Fallback(CALM.memory.timeline, needs_standby=False))
+IN_FORCE = SyncGuarantee("pg2", frozenset({"pg2"}), in_force=True)
 
 EXAMPLES = {
     "reply": (step(event=FAILED), EntryKind.REPLY, WARNING),
@@ -113,6 +116,14 @@ EXAMPLES = {
     ),
     "synchronous_standbys": (
         step(after=replace(CALM, synchronous=LOWERED)), EntryKind.SYNCHRONOUS, WARNING,
+    ),
+    "start_of_fallback": (step(after=FALLEN_BACK), EntryKind.INTEGRITY, WARNING),
+    "end_of_fallback": (
+        step(before=FALLEN_BACK, after=remembering(promise=IN_FORCE)), EntryKind.SYNCHRONOUS, INFO,
+    ),
+    "end_of_commit_wait": (
+        step(before=remembering(commit_wait=CommitWait(7, None, 90.0, 99.0))),
+        EntryKind.SYNCHRONOUS, WARNING,
     ),
     "released_standbys": (standby_released(), EntryKind.SLOTS, WARNING),
     "bookkeeping": (step(after=remembering(highest_epoch=Epoch(9))), EntryKind.KNOWLEDGE, None),

@@ -1,0 +1,60 @@
+"""Decide when commits may go on without protection under `synchronous: managed` (rule 5j).
+
+A *fallback* lets commits wait for fewer receivers, or lets the keeper drop WAL that no standby has.
+It is journaled before either happens. The election does not read that record. It finds the
+guarantee void or the keeper's WAL broken, and so needs the old primary's WAL or a command.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from failoverd.core.diagnosis.diagnosis import has_write_failed
+from failoverd.core.facts.keeper import KEEPER
+from failoverd.core.facts.sync_guarantee import Fallback
+from failoverd.core.failover.kept_wal import observed_keeper
+from failoverd.core.failover.sync_setting import may_lower_setting
+from failoverd.core.policy import Mode, Policy
+from failoverd.core.state.machine import Machine, mode_of
+
+
+def may_fall_back(machine: Machine, policy: Policy) -> bool:
+    """Return whether a fallback may begin now.
+
+    If the primary itself is failing or being replaced, a fallback would only block the failover.
+    """
+    is_passive = machine.paused_by is not None or mode_of(machine, policy) is Mode.OBSERVE
+    if is_passive or not may_lower_setting(machine, policy) or machine.memory.primary is None:
+        return False
+    is_failing = machine.memory.commit_stall or has_write_failed(machine.primary_report, policy)
+    others = filter(None, map(machine.view.server, machine.other_writers))
+    has_successor = any(server.timeline > machine.memory.timeline for server in others)
+    return not (is_failing or has_successor or machine.in_procedure or machine.frozen_by_others)
+
+
+def with_fallback(machine: Machine, *, needs_standby: bool = False) -> Machine:
+    """Record that a fallback begins, or goes on for another reason."""
+    needs_standby = needs_standby or bool(machine.fallback and machine.fallback.needs_standby)
+    return replace(machine, fallback=Fallback(machine.memory.timeline, needs_standby))
+
+
+def update_fallback(machine: Machine, policy: Policy) -> Machine:
+    """End the fallback once a standby could take over without the primary's disk."""
+    fallback = machine.fallback
+    if fallback is None:
+        return machine
+    is_current = policy.synchronous_managed and fallback.timeline == machine.memory.timeline
+    has_standby = any(n != machine.memory.primary and not p.never for n, p in policy.nodes.items())
+    is_over = not (is_current and has_standby) or _is_protected(machine, policy)
+    return replace(machine, fallback=None) if is_over else machine
+
+
+def _is_protected(machine: Machine, policy: Policy) -> bool:
+    """Return whether a standby, alone or with the keeper's WAL, has every acknowledged commit."""
+    memory, keeper = machine.memory, observed_keeper(machine)
+    if memory.promise is None or not memory.promise.is_dependable:
+        return False
+    standbys = (p for n, p in memory.keeping.items() if n != KEEPER and not policy.nodes[n].never)
+    if any(progress.is_prompt for progress in standbys):
+        return not policy.keeper or memory.keep_from is not None
+    return keeper is not None and memory.keep_from is not None and keeper.start <= memory.keep_from

@@ -1,0 +1,230 @@
+"""`synchronous: managed` lets commits go on when no receiver can take them, and loses none."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.cluster import Outcome
+from failoverd.core.facts.keeper import KeeperReport, KeeperState
+from failoverd.core.facts.values import Lsn, WallTime
+from failoverd.core.failover.incident_elections import trial_election
+from failoverd.core.policy import Mode
+from failoverd.core.reconcile.keeper import keeper_order
+from failoverd.core.state import events
+from failoverd.core.state.effects import Promote, Salvage, SetSynchronous
+from failoverd.core.state.results import SynchronousSet
+from failoverd.core.state.states import Blocked, Fencing
+from failoverd.journal.records import TimedEntry, false_alarms
+from failoverd.observability.incident_summary import summary
+from failoverd.observability.incident_text import history_row
+from tests.support.builders import FAILED, HERE, PG1, PG2, WORDS, cut_off, dead, gone, healthy, look
+from tests.support.keeper import (
+    DORMANT,
+    KEPT,
+    SEGMENT,
+    WITH_KEEPER,
+    keeper_row,
+    kept,
+    standby,
+    standby_row,
+    with_keeper,
+)
+from tests.support.strict_pair import StrictPair, keeper
+
+MANAGED = replace(KEPT, synchronous_strict=False)
+BOTH_ROWS = standby_row(), keeper_row()
+BEYOND = HERE + 8 * SEGMENT
+FULL = KeeperReport(KeeperState.FULL, kept(BEYOND), used_bytes=11 * SEGMENT)
+
+
+def without_receivers(daemon, polls=4):
+    daemon.report = KeeperReport(KeeperState.CONNECTING, kept(), "connection refused")
+    return daemon.keeps_seeing(healthy(sync=WITH_KEEPER, sync_waiters=1), gone(), polls=polls)
+
+
+def with_full_keeper(daemon):
+    daemon.report = FULL
+    return daemon.sees(healthy(BEYOND, sync=WITH_KEEPER), gone())
+
+
+def candidate_without_disk(daemon):
+    return trial_election(None, daemon.machine, daemon.policy, disk_is_lost=True).candidate
+
+
+def test_commits_go_on_three_seconds_after_the_last_receiver_was_lost():
+    daemon = without_receivers(with_keeper(MANAGED), polls=3)
+    assert daemon.settings == {} and daemon.machine.fallback is None
+    without_receivers(daemon, polls=1)
+    assert daemon.settings == {PG1: ""}
+    assert daemon.machine.fallback is not None and daemon.machine.memory.promise.void
+
+
+@pytest.mark.parametrize("waiters", [0, 1])
+def test_receivers_that_lag_cause_a_fallback_only_if_commits_wait(waiters):
+    daemon = with_keeper(MANAGED)
+    for second in range(1, 5):
+        rows = standby_row(HERE + second), keeper_row(HERE + second)
+        daemon.sees(
+            healthy(BEYOND, sync=WITH_KEEPER, senders=rows, sync_waiters=waiters), standby()
+        )
+    assert daemon.settings == ({PG1: ""} if waiters else {})
+
+
+def test_receiver_that_still_lags_is_not_waited_for_again():
+    daemon = without_receivers(with_keeper(MANAGED))
+    for second in range(1, 9):
+        daemon.sees(healthy(BEYOND, senders=(standby_row(HERE + second),)), standby())
+        assert PG1 not in daemon.settings
+    daemon.sees(healthy(BEYOND, senders=(standby_row(BEYOND),)), standby())
+    assert daemon.settings == {PG1: WITH_KEEPER}
+
+
+def test_keeper_drops_wal_once_an_absent_standby_has_filled_it():
+    daemon = with_full_keeper(with_keeper(MANAGED))
+    assert daemon.machine.fallback is not None
+    for _ in range(9):
+        assert keeper_order(daemon.machine).keep_from is None
+        daemon.report = replace(FULL, state=KeeperState.STREAMING, room_bytes=99 * SEGMENT)
+        daemon.sees(healthy(BEYOND, sync=WITH_KEEPER, senders=(keeper_row(BEYOND),)), gone())
+    assert daemon.settings == {} and daemon.machine.fallback is not None
+
+
+@pytest.mark.parametrize(("position", "is_over"), [(HERE, False), (BEYOND - SEGMENT, True)])
+def test_fallback_ends_once_the_keepers_wal_continues_the_standbys(position, is_over):
+    daemon = with_full_keeper(with_keeper(MANAGED))
+    wal = kept(BEYOND, start=BEYOND - 2 * SEGMENT)
+    daemon.report = KeeperReport(KeeperState.STREAMING, wal, "", 2 * SEGMENT, 9 * SEGMENT)
+    rows = standby_row(position), keeper_row(BEYOND)
+    daemon.keeps_seeing(healthy(BEYOND, sync=WITH_KEEPER, senders=rows), standby(HERE - position))
+    assert (daemon.machine.fallback is None) is is_over
+    assert candidate_without_disk(daemon) == (PG2 if is_over else None)
+
+
+def paused(policy):
+    return with_keeper(policy).happens(events.OperatorPause("ann"))
+
+
+@pytest.mark.parametrize(
+    "daemon",
+    [
+        lambda: with_keeper(KEPT),
+        lambda: with_keeper(replace(MANAGED, mode=Mode.OBSERVE)),
+        lambda: paused(MANAGED),
+    ],
+    ids=["strict", "observing", "paused"],
+)
+def test_only_an_active_daemon_under_managed_falls_back(daemon):
+    machine = without_receivers(with_full_keeper(daemon()), polls=9).machine
+    assert machine.fallback is None and machine.memory.promise.is_dependable
+    assert machine.memory.keep_from == Lsn(HERE)
+
+
+def test_primary_that_cannot_write_keeps_its_guarantee_for_the_failover():
+    def unwritable(name, at):
+        report = healthy(sync=WITH_KEEPER, sync_waiters=1)(name, at)
+        return replace(report, write=look(Outcome.TIMED_OUT, at))
+
+    daemon = with_keeper(MANAGED).keeps_seeing(unwritable, standby(), polls=9)
+    assert daemon.settings == {} and daemon.machine.memory.promise.is_dependable
+
+
+def test_fallback_with_an_unknown_result_counts_until_the_setting_was_written_again():
+    daemon = without_receivers(with_keeper(MANAGED)).answered(SetSynchronous, FAILED)
+    daemon.report = KeeperReport(KeeperState.STREAMING, kept())
+    unchanged = healthy(sync=WITH_KEEPER, senders=BOTH_ROWS), standby()
+    daemon.keeps_seeing(*unchanged)
+    assert daemon.settings == {PG1: WITH_KEEPER} and candidate_without_disk(daemon) is None
+    daemon.answered(SetSynchronous, SynchronousSet(WORDS)).keeps_seeing(*unchanged)
+    assert daemon.machine.fallback is None and candidate_without_disk(daemon) == PG2
+
+
+def fallen_back():
+    """Return a daemon whose primary commits asynchronously, and whose standby has just returned."""
+    daemon = without_receivers(with_keeper(MANAGED)).answered(SetSynchronous, SynchronousSet(WORDS))
+    return daemon.sees(healthy(), standby())
+
+
+def test_lost_host_is_replaced_after_a_fallback_only_if_a_command_accepts_the_loss():
+    daemon = fallen_back().loses_primary()
+    assert isinstance(daemon.state, Blocked)
+    assert "may lack acknowledged commits that only pg1 has" in daemon.state.why
+    order = events.OperatorFailover(events.Trigger.COMMAND, "ann")
+    assert isinstance(daemon.happens(order).state, Blocked)
+    assert isinstance(daemon.happens(replace(order, accept_loss_bytes=SEGMENT)).state, Fencing)
+
+
+def test_crashed_primary_is_replaced_after_a_fallback_only_with_its_wal():
+    daemon = fallen_back().keeps_seeing(dead(), cut_off(), polls=3).fenced()
+    daemon.froze({PG2: HERE}).froze_keeper(kept())
+    assert [copy.source for copy in daemon.asked(Salvage)] == [PG1]
+    for _ in range(3):
+        if daemon.asked(Salvage):
+            daemon.answered(Salvage, FAILED)
+    assert not daemon.asked(Promote) and not daemon.machine.promotion_requested
+
+
+@pytest.mark.parametrize(
+    ("rows", "is_restart", "settings"),
+    [((keeper_row(),), False, {PG1: ""}), ((keeper_row(),), True, {}), (BOTH_ROWS, False, {})],
+    ids=["only the keeper", "restart", "standby"],
+)
+def test_stopping_daemon_leaves_no_commit_dependent_on_its_host(rows, is_restart, settings):
+    daemon = with_keeper(MANAGED).sees(healthy(sync=WITH_KEEPER, senders=rows), gone())
+    daemon.happens(events.DaemonStops(is_restart))
+    assert daemon.settings == settings
+    assert daemon.machine.memory.promise.is_dependable is (not settings)
+
+
+@pytest.mark.parametrize("is_relaxed", [False, True])
+def test_commit_that_waits_for_a_replay_is_released_until_a_standby_is_back(is_relaxed):
+    daemon = with_keeper(KEPT if is_relaxed else MANAGED)
+    if is_relaxed:
+        daemon.happens(events.OperatorRelaxes("ann", WallTime(daemon.now.wall + 3600)))
+    waiting = healthy(sync=WITH_KEEPER, senders=(keeper_row(),), sync_waiters=1, waiting_xid=7)
+    assert daemon.keeps_seeing(waiting, gone()).settings == {PG1: ""}
+    assert daemon.keeps_seeing(healthy(senders=(keeper_row(),)), gone()).settings == {}
+    assert daemon.sees(healthy(senders=BOTH_ROWS), standby()).settings == {PG1: WITH_KEEPER}
+
+
+def test_standby_carries_the_setting_for_a_promotion_by_hand():
+    primary = healthy(sync=WITH_KEEPER, senders=BOTH_ROWS)
+    daemon = with_keeper(MANAGED).sees(primary, standby(synchronous_standby_names=""))
+    assert daemon.settings == {PG2: DORMANT}
+
+
+def test_fallback_is_journaled_and_shown():
+    pair = StrictPair(policy=MANAGED).runs().runs(1, FULL, has_standby=False)
+    assert pair.entries[-1].sentence.startswith("The keeper cannot hold all the WAL")
+    assert not pair.status["synchronous"]["in_force"]
+
+
+@pytest.mark.parametrize(
+    ("policy", "warning"),
+    [
+        (MANAGED, "they will wait if failoverd's host fails."),
+        (KEPT, "they will wait if failoverd's host goes down, or after another 4 GB of WAL."),
+    ],
+)
+def test_status_warns_while_commits_depend_on_the_keeper(policy, warning):
+    pair = StrictPair(policy=policy).runs()
+    assert "will wait" not in pair.screen
+    assert warning in " ".join(pair.runs(has_standby=False).screen.split())
+
+
+def test_status_warns_of_the_wait_that_follows_a_relaxation():
+    pair = StrictPair().runs()
+    pair.happens(events.OperatorRelaxes("ann", WallTime(pair.now.wall + 60)))
+    screen = pair.runs(9, FULL, has_standby=False, sync="").screen
+    assert "That begins when `failoverd relax` ends." in " ".join(screen.split())
+
+
+@pytest.mark.parametrize(("polls", "is_listed"), [(2, False), (21, True)])
+def test_history_lists_a_wait_of_commits(polls, is_listed):
+    pair = StrictPair().runs().runs(polls, FULL, has_standby=False, sync_waiters=1, waiting_xid=7)
+    entries = [TimedEntry(pair.now.wall, entry) for entry in pair.runs(1, keeper()).entries]
+    alarms = false_alarms((number, False, entry) for number, entry in enumerate(entries))
+    rows = [history_row(summary("main", f"s{alarm.number}", alarm.told)) for alarm in alarms]
+    expected = [("commits on pg1 waited for synchronous replication", "21.0 s")] * is_listed
+    assert [(row[1], row[4]) for row in rows] == expected
