@@ -67,7 +67,8 @@ class KeeperOrders:
             order = order_for_process(setup, decision, groups, self._watched.nodes)
             if keeps_last_order(machine):
                 order = continuing(order, self.process.latest_order)
-            self.process.order(order)
+            needs_single_sender = self._watched.policy.synchronous_count > 1
+            self.process.order(replace(order, needs_single_sender=needs_single_sender))
 
 
 def host_id() -> str:

@@ -38,7 +38,8 @@ CUT_S = 2.5
 TLS_RECORD_BYTES = 16 * 1024
 NO_RULE = "28000"
 
-OPTIONS = "-c default_transaction_read_only=off -c wal_sender_timeout=10s"
+SENDER_TIMEOUT_S = 10
+OPTIONS = f"-c default_transaction_read_only=off -c wal_sender_timeout={SENDER_TIMEOUT_S}s"
 """With these, a read-only session shows a standby, and a lost keeper frees its WAL sender soon."""
 
 SESSION_OPTIONS = "-c lock_timeout=2s"
@@ -130,6 +131,18 @@ class ReplicationConnection:
         )
         return ServerIdentity(layout, protocol.parse_position(flushed), in_recovery)
 
+    def claim_name(self, name: str) -> None:
+        """Create a temporary slot, which fails while another WAL sender has claimed the name.
+
+        The slot retains no WAL, and lasts until this WAL sender ends or reports an error.
+        """
+        self.row(f"CREATE_REPLICATION_SLOT {name} TEMPORARY PHYSICAL", 1)
+
+    def await_ready(self) -> None:
+        """Skip the rest of a command's answer, after which the server takes another command."""
+        while self._message().kind != b"Z":
+            pass
+
     def start_streaming(self, position: int, timeline: int) -> None:
         self._query(f"START_REPLICATION PHYSICAL {Lsn(position)} TIMELINE {timeline}")
         if self._message().kind != b"W":
@@ -154,8 +167,7 @@ class ReplicationConnection:
         if message.kind != b"c":
             raise ProtocolError(f"the stream has a message of type {message.kind!r}")
         self.send(protocol.encode(b"c"))
-        while self._message().kind != b"Z":
-            pass
+        self.await_ready()
         raise EOFError
 
     def send(self, data: bytes) -> None:

@@ -54,6 +54,8 @@ class Order:
     lease: str = ""
     """The ID of the primary's lease, which the keeper extends while no daemon runs."""
     lease_login: Source | None = None
+    needs_single_sender: bool = False
+    """Whether commits may wait for several receivers, so that the keeper must not count twice."""
 
 
 def _known(kind: Any, fields: dict[str, Any]) -> dict[str, Any]:

@@ -27,6 +27,7 @@ from failoverd.core.facts.values import Lsn
 from failoverd.keeper.authentication import LoginError
 from failoverd.keeper.connection import (
     CUT_S,
+    SENDER_TIMEOUT_S,
     SILENCE_S,
     Abandoned,
     ReplicationConnection,
@@ -48,6 +49,7 @@ BACKLOG_WAIT_S = 0.01
 """How long a flush is put off for WAL that the server has announced."""
 
 WAL_REMOVED, CANNOT_CONNECT_NOW, SHUT_DOWN = "58P01", "57P03", "57P01"
+SLOT_EXISTS = "42710"
 LONGEST_DETAIL = 300
 MOST_SET_ASIDE_NAMED = 5
 
@@ -83,6 +85,7 @@ class Keeper:
         self._report_at: float = clock.monotonic() + REPORT_EVERY_S  # The first order comes sooner.
         self._retry_s = FIRST_RETRY_S
         self._is_terminating = False
+        self._was_claim_refused = False
 
     def run(self) -> NoReturn:
         """Work until the other end of the descriptor for orders is closed."""
@@ -124,8 +127,7 @@ class Keeper:
                     self._follow(order.source, store)
         except _NotStreaming as stopped:
             self._store = None
-            detail = "".join(c if c.isprintable() else " " for c in str(stopped)[:LONGEST_DETAIL])
-            self._enter(stopped.state, detail)
+            self._enter(stopped.state, str(stopped))
             self._retry_s = min(LONGEST_RETRY_S, 2 * self._retry_s)
             return stopped.retry_s or self._retry_s
         finally:
@@ -147,6 +149,7 @@ class Keeper:
                 with self._store_errors():
                     is_aligned = self._align_store(store, server, name)
                 if is_aligned:
+                    self._exclude_earlier_sender(connection, name)
                     self._stream(connection, server, store)
         except _Overtaken:
             # This repeats throughout a bulk load, and is no change of state. A WAL sender could
@@ -193,6 +196,31 @@ class Keeper:
         if keep_from is None or keep_from <= store.end:
             return False
         return store.ends_before_segment_of(store.needed_from(min(keep_from, server_end)))
+
+    def _exclude_earlier_sender(self, connection: ReplicationConnection, name: str) -> None:
+        """Make sure that no WAL sender of an abandoned connection still counts for the keeper.
+
+        PostgreSQL counts WAL senders, not names, so two would satisfy `ANY 2` by themselves. If
+        the server has no slot to spare for this sender or had none for the last, the keeper waits
+        out the timeout. Source: SyncRepGetCandidateStandbys in src/backend/replication/syncrep.c.
+        """
+        if not self._order.needs_single_sender:
+            return
+        detail = "its previous WAL sender may still be running"
+        try:
+            connection.claim_name(name)
+        except ServerError as error:
+            if error.sqlstate == SLOT_EXISTS:
+                raise _NotStreaming(KeeperState.CONNECTING, detail) from None
+            connection.await_ready()
+            self._was_claim_refused = True
+            self._enter(KeeperState.CONNECTING, f"{detail} ({error})")
+            self._pause(SENDER_TIMEOUT_S)
+        else:
+            if self._was_claim_refused:
+                self._enter(KeeperState.CONNECTING, detail)
+                self._pause(SENDER_TIMEOUT_S)
+            self._was_claim_refused = False
 
     def _stream(
         self, connection: ReplicationConnection, server: ServerIdentity, store: Store
@@ -356,10 +384,13 @@ class Keeper:
             raise _OrderChanged
         if old.source.server != new.source.server:
             raise _OrderChanged
+        if new.needs_single_sender and not old.needs_single_sender:
+            raise _OrderChanged
         if new.number > old.number + 1:
             self._report_at = 0.0  # A daemon that has just connected waits for its first report.
 
     def _enter(self, state: KeeperState, detail: str = "") -> None:
+        detail = "".join(c if c.isprintable() else " " for c in detail[:LONGEST_DETAIL])
         is_news = (state, detail) != (self._report.state, self._report.detail)
         self._report = replace(self._report, state=state, detail=detail)
         if is_news or state is KeeperState.DETACHED:

@@ -172,6 +172,10 @@ def update_guarantee(
         )
     if guarantee.void or guarantee.impostor is not None:
         return guarantee
+    doubled = _counted_twice(senders)
+    if doubled is not None and _count_flushed(requirement, senders, doubled) < requirement.count:
+        since = guarantee.since and max(guarantee.since, doubled)
+        return replace(guarantee, in_force=False, earlier=None, since=since)
     if guarantee.in_force:
         # If no standby is synchronous now, keep the old set: it has the acknowledged commits.
         changed = synchronous and synchronous != guarantee.synchronous
@@ -185,12 +189,28 @@ def update_guarantee(
 def _count_flushed(requirement: Requirement, senders: tuple[Sender, ...], since: Lsn) -> int:
     """Count the synchronous standbys that have flushed WAL up to the position `since`."""
     return sum(
-        sender.sync_state in SYNCHRONOUS
-        and requirement.covers(sender.application_name)
-        and sender.flush_lsn is not None
-        and sender.flush_lsn >= since
-        for sender in senders
+        requirement.covers(name) and positions[0] >= since
+        for (name, _), positions in _flushed_by_receiver(senders).items()
     )
+
+
+def _counted_twice(senders: tuple[Sender, ...]) -> Lsn | None:
+    """Return up to where a receiver has acknowledged commits through two WAL senders, if any has.
+
+    PostgreSQL counts both, and a standby without a slot can reconnect before its first has ended.
+    """
+    doubled = (flushed[1] for flushed in _flushed_by_receiver(senders).values() if flushed[1:])
+    return max(doubled, default=None)
+
+
+def _flushed_by_receiver(senders: tuple[Sender, ...]) -> dict[tuple[str, str], list[Lsn]]:
+    """Return the synchronous WAL senders' positions by name and address, the latest first."""
+    positions: dict[tuple[str, str], list[Lsn]] = {}
+    for sender in senders:
+        if sender.sync_state in SYNCHRONOUS and sender.flush_lsn is not None:
+            receiver = sender.application_name.lower(), sender.client_address
+            positions.setdefault(receiver, []).append(sender.flush_lsn)
+    return {receiver: sorted(flushed, reverse=True) for receiver, flushed in positions.items()}
 
 
 @dataclass(frozen=True, slots=True)

@@ -88,6 +88,7 @@ LAGGING = caution(
 )
 LOSING_WAL = hazard("slots", "{node} is about to lose WAL that it needs.")
 NO_WAL_KEPT = hazard("slots", "{node} may not catch up after a disconnect.")
+COUNTS_TWICE = hazard("slots", "A commit that must reach several standbys may reach only {node}.")
 SLOT_FILLS_DISK = hazard("slots", "An unused slot is filling the disk of {node}.")
 IDLE_SLOT = caution(
     "slots", "An unused slot retains little WAL so far, or belongs to a node in maintenance."

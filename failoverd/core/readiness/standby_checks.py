@@ -267,21 +267,36 @@ def _without_slot(
         "0",
         "0MB",
     )
-    if keeps or server.restore_command:
-        return passes(
-            "this standby has no replication slot, but relies on wal_keep_size or an archive"
-        )
     slot = slot_name(node)
     fixes = (
         as_postgres(primary, psql(_create_slot(slot))),
         alter_system(node, "primary_slot_name", sql_literal(slot)),
     )
+    if _may_count_twice(survey, primary, node):
+        return warns(
+            decisions.COUNTS_TWICE,
+            "this standby has no replication slot: after a reconnection, the primary can count it"
+            " as two of the synchronous standbys",
+            *fixes,
+        )
+    if keeps or server.restore_command:
+        return passes(
+            "this standby has no replication slot, but relies on wal_keep_size or an archive"
+        )
     return warns(
         decisions.NO_WAL_KEPT,
         "this standby has no replication slot and wal_keep_size is 0: after a disconnect it may"
         " not catch up",
         *(fixes if survey.policy.keeper else map(of_setup, fixes)),
     )
+
+
+def _may_count_twice(survey: Survey, primary: NodeName, node: NodeName) -> bool:
+    """Return whether commits wait for several receivers, one of which is this standby."""
+    facts = survey.view.server(primary)
+    required = None if facts is None else parse_setting(facts.synchronous_standby_names)
+    name = survey.memory.name_on_primary(node)
+    return required is not None and required.count > 1 and required.covers(name)
 
 
 def _create_slot(name: str) -> str:

@@ -160,6 +160,7 @@ class Daemon:
         keeper = self.world.keeper
         if keeper is not None and not keeps_last_order(self.machine):
             keeper.standbys = standby_groups(self.machine, self.policy)
+            keeper.needs_single_sender = self.policy.synchronous_count > 1
             keeper.obey(keeper_order(self.machine))
 
     def _ends(self) -> None:

@@ -19,7 +19,7 @@ from failoverd.core.facts.keeper import (
     advance_keep_from,
 )
 from failoverd.core.facts.values import Lsn, NodeName, SystemIdentifier, Timeline
-from failoverd.keeper.connection import SILENCE_S
+from failoverd.keeper.connection import SENDER_TIMEOUT_S, SILENCE_S
 from failoverd.keeper.receiver import LONGEST_RETRY_S
 from failoverd.transport.keeper import SILENT_S
 from tests.sim.model.kernel import Owner, Process, Steps
@@ -70,7 +70,7 @@ class Keeper:
         self._process: Process | None = None
         self._owner = Owner()
         self._names = 0
-        self.has_daemon = False
+        self.has_daemon = self.needs_single_sender = False
         self.standbys: list[list[NodeName]] = []
 
     # The daemon's side.
@@ -208,6 +208,8 @@ class Keeper:
         if stream is not None:
             was_reset = not server.processes and self._reaches(server)
             is_silent = self.world.now - stream.heard_at > SILENCE_S
+            if is_silent and not self._reaches(server):
+                self.world.strand_sender(stream, self.name, SENDER_TIMEOUT_S - SILENCE_S)
             if was_reset or is_silent or not self.is_connected(server):
                 self.stream = None
         if self.stream is None:
@@ -235,6 +237,8 @@ class Keeper:
             if order.keep_from is not None:
                 return KeeperState.GAP
             self._follow(server, _segment_of(needed_from), may_skip=True)
+            return KeeperState.CONNECTING
+        if self.needs_single_sender and self.world.stranded_position(server, self.name) is not None:
             return KeeperState.CONNECTING
         self.stream = Stream(server.name, server.life, self.world.now)
         server.flushed[self.name] = len(directory.wal)

@@ -164,6 +164,10 @@ class Server:
     stream: Stream | None = None
     flushed: dict[NodeName, int] = field(default_factory=dict[NodeName, int])
     """The flush position that each connected standby has reported."""
+    stranded_senders: dict[NodeName, tuple[int, float]] = field(
+        default_factory=dict[NodeName, tuple[int, float]]
+    )
+    """The position and the timeout of each WAL sender whose receiver has left without notice."""
     waiting: list[Waiting] = field(default_factory=list[Waiting])
     slots_full: bool = False
     locked_life: int | None = None

@@ -197,18 +197,19 @@ def _slots(world: World, server: Server) -> tuple[Slot, ...]:
 
 def _senders(world: World, server: Server) -> tuple[Sender, ...]:
     receivers = (*world.hosts, *(() if world.keeper is None else (world.keeper.name,)))
-    connected = [n for n in receivers if world.connected(server, n)]
+    senders = [
+        (n, *sender) for n in receivers for sender in enumerate(world.senders_for(server, n))
+    ]
     sync = server.sync
-    listed = () if sync is None else tuple(n for n in sync.names if n in connected)
+    listed = [] if sync is None else [s for n in sync.names for s in senders if s[0] == n]
     found: list[Sender] = []
-    for name in connected:
-        word = "async"
-        if sync is not None and name in listed:
-            chosen = name in listed[: sync.count]
+    for sender in senders:
+        (name, _, flushed), word = sender, "async"
+        if sync is not None and sender in listed:
+            chosen = sender in listed[: sync.count]
             word = "quorum" if sync.any_of else "sync" if chosen else "potential"
-        flushed = lsn(server.flushed[name])
         client = world.address(name) if name in world.hosts else KEEPER_ADDRESS
-        found.append(Sender(name, client, "streaming", word, flushed))
+        found.append(Sender(name, client, "streaming", word, lsn(flushed)))
     return tuple(found)
 
 

@@ -152,7 +152,7 @@ class World:
         server.recovery = server.standby_signal
         server.promote_at = None
         server.stream = None
-        server.flushed, server.waiting = {}, []
+        server.flushed, server.waiting, server.stranded_senders = {}, [], {}
         clean = server.control in (ControlState.SHUT_DOWN, ControlState.SHUT_DOWN_IN_RECOVERY)
         server.ready_at = self.now + (0.1 if clean else host.recovery_s)
         server.replayed = server.checkpoint if server.recovery and not clean else len(server.wal)
@@ -305,6 +305,11 @@ class World:
             host.watcher = type(host.watcher)(self, host)
         host.permit_until, host.start_waits_until, host.stopped_on_purpose_at = None, 0.0, None
         server = host.server
+        if (
+            server.stream is not None
+            and server.name not in self.server(server.stream.upstream).slots
+        ):
+            self.strand_sender(server.stream, server.name, RECEIVER_TIMEOUT_S)
         server.postmaster = server.orphan = server.stopped = server.postmaster_stopped = False
         server.is_held_by_watcher = False
         server.shutting_down = False
@@ -506,10 +511,26 @@ class World:
     def held(self, server: Server, sync: SyncNames | None, position: int) -> bool:
         if sync is None:
             return True
-        connected = [n for n in sync.names if self.connected(server, n)]
-        chosen = connected if sync.any_of else connected[: sync.count]
-        enough = [n for n in chosen if server.flushed.get(n, 0) >= position]
-        return len(enough) >= sync.count
+        senders = [flushed for n in sync.names for flushed in self.senders_for(server, n)]
+        chosen = senders if sync.any_of else senders[: sync.count]
+        return sum(flushed >= position for flushed in chosen) >= sync.count
+
+    def strand_sender(self, stream: Stream, name: NodeName, for_s: float) -> None:
+        """Leave a WAL sender running until its timeout, because its receiver's end went unseen."""
+        upstream = self.server(stream.upstream)
+        if upstream.life == stream.life and name in upstream.flushed:
+            upstream.stranded_senders[name] = upstream.flushed[name], self.now + for_s
+
+    def stranded_position(self, server: Server, name: NodeName) -> int | None:
+        flushed, until = server.stranded_senders.get(name, (0, 0.0))
+        return flushed if self.now < until else None
+
+    def senders_for(self, server: Server, name: NodeName) -> list[int]:
+        """Return the position of each WAL sender of a connected receiver. PostgreSQL counts all."""
+        if not self.connected(server, name):
+            return []
+        stranded = self.stranded_position(server, name)
+        return [server.flushed.get(name, 0), *(() if stranded is None else (stranded,))]
 
     def connected(self, server: Server, name: NodeName) -> bool:
         if name not in self.hosts:

@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.sync_guarantee import Requirement, parse_setting
+from failoverd.core.facts.sync_guarantee import Requirement, parse_setting, update_guarantee
+from failoverd.core.facts.values import Lsn
 from failoverd.core.state.states import Blocked, Fencing
 from tests.support.builders import (
     HERE,
@@ -110,3 +111,37 @@ def test_guarantee_covers_the_commits_that_were_made_before_commits_waited():
     assert not daemon.machine.memory.promise.in_force
     daemon.sees(primary(HERE + 2 * MEGABYTE, HERE + MEGABYTE), streaming(-MEGABYTE))
     assert daemon.machine.memory.promise.in_force
+
+
+TWO_OF_THREE = "ANY 2 (pg2, pg3, pg4)"
+
+
+def updated(guarantee, *rows, names=TWO_OF_THREE):
+    senders = tuple(sender(node, "quorum", position) for node, position in rows)
+    return update_guarantee(guarantee, names, senders, max(row.flush_lsn for row in senders))
+
+
+def test_two_senders_of_one_standby_do_not_put_a_count_of_two_in_force():
+    assert not updated(None, (PG2, HERE), (PG2, HERE)).in_force
+
+
+def test_standbys_that_share_a_name_count_separately():
+    senders = tuple(sender(node, "quorum", name="walreceiver") for node in (PG2, PG3))
+    assert update_guarantee(None, "ANY 2 (*)", senders, Lsn(HERE)).in_force
+
+
+def test_wal_that_one_standby_acknowledged_twice_must_reach_another():
+    guarantee = updated(None, (PG2, HERE), (PG3, HERE))
+    assert guarantee.in_force
+
+    guarantee = updated(guarantee, (PG2, HERE + 100), (PG2, HERE + 200), (PG3, HERE))
+    assert guarantee.kept is None
+    guarantee = updated(guarantee, (PG2, HERE + 200), (PG3, HERE + 99))
+    assert guarantee.kept is None
+    assert updated(guarantee, (PG2, HERE + 200), (PG3, HERE + 100)).in_force
+
+
+def test_second_sender_is_harmless_if_enough_standbys_have_its_wal():
+    for names, others in (TWO_OF_THREE, [(PG3, HERE)]), ("ANY 1 (pg2, pg3)", []):
+        guarantee = updated(None, (PG2, HERE), *others, names=names)
+        assert updated(guarantee, (PG2, HERE), (PG2, HERE + 9), *others, names=names).in_force

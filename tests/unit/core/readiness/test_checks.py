@@ -357,6 +357,8 @@ BROKEN = [
      "slot pg2 is unused", "pg_drop_"),
     ("slots", small_wal_disk, WARN, "retains 100 MB", "pg_drop_"),
     ("slots", without_slot, WARN, "wal_keep_size is 0", "primary_slot_name = 'pg2'"),
+    ("slots", lambda s: sees(PG1, synchronous_standby_names="ANY 2 (*)")(without_slot(s)), WARN,
+     "count it as two", "primary_slot_name = 'pg2'"),
     ("collations", lambda s: sees(PG1, collations="153.14")(sees(PG2, collations="153.120")(s)),
      WARN, "(153.120) differ from the primary's (153.14)", "REINDEX"),
     ("logical_slots", setting(PG2, "synchronized_standby_slots", "pg1, pg9"), WARN, "names pg9",
