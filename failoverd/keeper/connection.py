@@ -85,7 +85,12 @@ class ReplicationConnection:
         self.send(protocol.SSL_REQUEST)
         self._await(select.POLLIN)
         # Read only the answer, so that no later byte is trusted without encryption.
-        if self._socket.recv(1) != b"S":
+        answer = self._socket.recv(1)
+        if answer == b"E":
+            raise protocol.fork_failure()
+        if not answer:
+            raise ConnectionError("the server closed the connection")
+        if answer != b"S":
             return False
         stream = self._socket = _tls_context(source).wrap_socket(
             self._socket, server_hostname=source.host, do_handshake_on_connect=False
@@ -280,7 +285,10 @@ def _connect(
         on_error.callback(connection.close)
         if with_tls and not connection.start_tls(source) and source.sslmode != "prefer":
             raise LoginError(f"the server does not offer TLS, but sslmode is {source.sslmode}")
-        connection.log_in(source, name)
+        try:
+            connection.log_in(source, name)
+        except protocol.InvalidLength as error:
+            raise (protocol.fork_failure() if error.kind == b"E" else error) from None
         on_error.pop_all()
     return connection
 

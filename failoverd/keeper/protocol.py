@@ -21,6 +21,7 @@ BUFFER_BYTES = LONGEST_MESSAGE + (128 << 10)
 SSL_REQUEST = struct.pack("!ii", 8, 80877103)
 PROTOCOL_VERSION = 3 << 16
 POSTGRES_EPOCH = 946_684_800
+CANNOT_CONNECT_NOW = "57P03"
 
 _HEAD = struct.Struct("!ci")
 _WAL_MESSAGE = struct.Struct("!cicQQ8x")
@@ -32,12 +33,27 @@ class ProtocolError(Exception):
     """The server sent something that the protocol does not allow."""
 
 
+class InvalidLength(ProtocolError):  # noqa: N818 - named after the fault
+    def __init__(self, kind: bytes, length: int) -> None:
+        super().__init__(f"a message has the invalid length {length}")
+        self.kind = kind
+
+
 class ServerError(Exception):
     """The server sent an ErrorResponse."""
 
     def __init__(self, sqlstate: str, message: str) -> None:
         super().__init__(message)
         self.sqlstate = sqlstate
+
+
+def fork_failure() -> ServerError:
+    """Return the error that a postmaster sends, without a length, before it reads any request.
+
+    Its text is not shown, because the server is not authenticated yet. Source:
+    report_fork_failure_to_client in src/backend/postmaster/postmaster.c.
+    """
+    return ServerError(CANNOT_CONNECT_NOW, "the server cannot start a process for the connection")
 
 
 class Message(NamedTuple):
@@ -97,7 +113,7 @@ class MessageReader:
             return None
         kind, length = _HEAD.unpack_from(self._buffer, begin)
         if not _HEAD.size - 1 <= length <= LONGEST_MESSAGE:
-            raise ProtocolError(f"a message has the invalid length {length}")
+            raise InvalidLength(kind, length)
         if self._end - begin <= length:
             return None
         self._begin = begin + 1 + length

@@ -3,6 +3,7 @@
 import pytest
 
 from failoverd.core.facts.keeper import KeeperState
+from failoverd.demo import postgres
 from failoverd.demo.postgres import sql
 from tests.cluster.harness import servers
 from tests.cluster.harness.keeper import MB, flushed, source_of, write_wal
@@ -116,3 +117,20 @@ async def test_backlog_arrives_intact_over_tls(server, keeper):
     keeper.send(source=login(server, sslmode="require"), keep_from=begin)
 
     await keeper.assert_holds(server, begin)
+
+
+@pytest.mark.parametrize("sslmode", ["require", "prefer", "disable"])
+async def test_server_that_cannot_fork_is_temporarily_unavailable(primary, keeper, sslmode):
+    source, postmaster = source_of(primary, sslmode=sslmode), postgres.postmaster_pid(primary)
+    limit = [*primary.become, "prlimit", f"--pid={postmaster}"]
+    soft = postgres.run([*limit, "--nproc", "--output=SOFT", "--noheadings"]).strip()
+    postgres.run([*limit, "--nproc=0:"])
+
+    keeper.send(source=source)
+
+    await keeper.reaches(KeeperState.CONNECTING, "cannot start a process")
+    postgres.run([*limit, f"--nproc={soft}:"])
+    if sslmode == "require":
+        await keeper.reaches(KeeperState.CONNECTING, "does not offer TLS")
+    else:
+        await keeper.reaches(KeeperState.STREAMING)
