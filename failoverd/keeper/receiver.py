@@ -36,7 +36,14 @@ from failoverd.keeper.connection import (
 )
 from failoverd.keeper.control import Order, Source, decode_order, encode_report
 from failoverd.keeper.directory import StoreError
-from failoverd.keeper.protocol import Keepalive, ProtocolError, ServerError, WalData, status_update
+from failoverd.keeper.protocol import (
+    CANNOT_CONNECT_NOW,
+    Keepalive,
+    ProtocolError,
+    ServerError,
+    WalData,
+    status_update,
+)
 from failoverd.keeper.store import Diverged, Store, StoreFull, new_name
 from failoverd.keeper.wal_format import MOST_UNFLUSHED_BYTES
 
@@ -48,8 +55,13 @@ REFUSED_RETRY_S = 2.0
 BACKLOG_WAIT_S = 0.01
 """How long a flush is put off for WAL that the server has announced."""
 
-WAL_REMOVED, CANNOT_CONNECT_NOW, SHUT_DOWN = "58P01", "57P03", "57P01"
-SLOT_EXISTS = "42710"
+PAGES_PER_MESSAGE = 16
+"""A WAL sender reads this much at once, and sends none of it if a file is missing.
+
+From a multiple of it, no message spans two segments. Source: MAX_SEND_SIZE in walsender.c.
+"""
+
+WAL_REMOVED, SHUT_DOWN, SLOT_EXISTS = "58P01", "57P01", "42710"
 LONGEST_DETAIL = 300
 MOST_SET_ASIDE_NAMED = 5
 
@@ -60,6 +72,14 @@ class _OrderChanged(Exception):  # noqa: N818 - not an error
 
 class _Overtaken(Exception):  # noqa: N818 - not an error
     """The standbys have the WAL that is arriving, so a new stream can begin later."""
+
+
+class _MissingFileError(ServerError):
+    """The server lacks a WAL file, and has sent the WAL before `position`."""
+
+    def __init__(self, error: ServerError, position: int) -> None:
+        super().__init__(error.sqlstate, str(error))
+        self.position = position
 
 
 class _NotStreaming(Exception):  # noqa: N818 - named after the state
@@ -149,7 +169,6 @@ class Keeper:
                 with self._store_errors():
                     is_aligned = self._align_store(store, server, name)
                 if is_aligned:
-                    self._exclude_earlier_sender(connection, name)
                     self._stream(connection, server, store)
         except _Overtaken:
             # This repeats throughout a bulk load, and is no change of state. A WAL sender could
@@ -226,13 +245,25 @@ class Keeper:
         self, connection: ReplicationConnection, server: ServerIdentity, store: Store
     ) -> None:
         """Receive one timeline after another. Return after giving up the stored WAL."""
-        position = store.repeat_from
+        position, layout = store.repeat_from, server.layout
+        self._exclude_earlier_sender(connection, store.name)
         try:
             while True:
-                timeline = server.layout.timeline_at(position)
+                timeline = layout.timeline_at(position)
+                if timeline != layout.timeline:
+                    position -= position % (PAGES_PER_MESSAGE * layout.block_bytes)
                 connection.start_streaming(position, timeline)
-                position = self._receive(connection, position, server.flushed, store)
-                if server.layout.timeline_at(position) == timeline:
+                try:
+                    position = self._receive(connection, position, server.flushed, store)
+                except _MissingFileError as error:
+                    # A timeline's last segment is read from the next timeline's file. A further
+                    # promotion in that segment renames the file, but its successor has the WAL.
+                    position = error.position
+                    if layout.timeline_at(position) == timeline:
+                        raise
+                    connection.await_ready()
+                    self._exclude_earlier_sender(connection, store.name)
+                if layout.timeline_at(position) == timeline:
                     raise ProtocolError(f"timeline {timeline} ended early")
         except Diverged:
             with self._store_errors():
@@ -280,6 +311,11 @@ class Keeper:
             except EOFError:
                 self._flush(store)
                 return position
+            except ServerError as error:
+                self._flush(store)
+                if error.sqlstate == WAL_REMOVED:
+                    raise _MissingFileError(error, position) from None
+                raise
             if self._is_overtaken(store, server_end):
                 self._flush(store)
                 raise _Overtaken

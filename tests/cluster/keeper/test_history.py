@@ -148,3 +148,25 @@ async def test_wal_of_another_cluster_is_set_aside(
     assert await keeper.follow(successor) != name
 
     assert keeper.set_aside()
+
+
+@pytest.mark.parametrize("has_standby", [True, False], ids=["with-keep-from", "without"])
+@pytest.mark.parametrize("pages", [0, 5])
+async def test_two_missed_promotions_in_one_segment_are_no_gap(primary, keeper, has_standby, pages):
+    """With archiving, the second promotion renames the file that ends the first timeline."""
+    sql(primary, "alter system set archive_mode = on")
+    sql(primary, "alter system set archive_command = 'true'")
+    sql(primary, f"select pg_switch_wal(); {message(pages * 8192)} {message(1)}")
+    begin = flushed(primary)
+    name = await keeper.follow(primary, keep_from=begin if has_standby else None)
+    await keeper.detach()
+    sql(primary, f"{message(2 * MB)} select pg_switch_wal(); {message(1)}")
+    for _ in range(2):
+        postgres.stop(primary, "immediate")  # A clean shutdown would switch to the next segment.
+        sql(promote(primary), "checkpoint")
+    partial = sorted(file.name[8:] for file in (primary.data_dir / "pg_wal").glob("*.partial"))
+    assert partial == [partial[0]] * 2
+
+    assert await keeper.follow(primary) == name
+
+    assert (await keeper.assert_holds(primary, begin)).timeline == 3
