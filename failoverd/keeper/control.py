@@ -80,7 +80,7 @@ def decode_order(line: bytes) -> Order:
 def encode_report(order_number: int, report: KeeperReport) -> bytes:
     fields = asdict(report)
     # The daemon sets these, and an older one would reject them.
-    del fields["outlives_daemon"], fields["lacks_service"]
+    del fields["outlives_daemon"], fields["lacks_service"], fields["may_drop_oldest"]
     return json.dumps([order_number, fields]).encode() + b"\n"
 
 

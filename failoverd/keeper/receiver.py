@@ -11,7 +11,6 @@ close everything, report the cause, and start again.
 from __future__ import annotations
 
 import contextlib
-import errno
 import os
 import select
 import signal
@@ -44,7 +43,7 @@ from failoverd.keeper.protocol import (
     WalData,
     status_update,
 )
-from failoverd.keeper.store import Diverged, Store, StoreFull, new_name
+from failoverd.keeper.store import NO_SPACE, Diverged, Store, StoreFull, new_name
 from failoverd.keeper.wal_format import MOST_UNFLUSHED_BYTES
 
 REPORT_EVERY_S = 1.0
@@ -139,12 +138,16 @@ class Keeper:
                 store = self._store = Store(
                     Path(order.directory), order.max_bytes, Path(order.journal_directory)
                 )
-            with contextlib.closing(store):
+            try:
                 if order.source is None:
                     self._enter(KeeperState.DETACHED)
                     self._pause(float("inf"))
                 else:
                     self._follow(order.source, store)
+            finally:
+                # The reports until the next attempt must not list WAL that was dropped.
+                self._report = replace(self._report, wal=store.wal)
+                store.close()
         except _NotStreaming as stopped:
             self._store = None
             self._enter(stopped.state, str(stopped))
@@ -201,6 +204,8 @@ class Keeper:
             return False
         if self._is_overtaken(store, server.flushed):
             store.skip_to(store.needed_from(standby_end))
+        elif self._order.keep_from is None and store.is_too_small_for(server.flushed):
+            store.skip_to(server.flushed)  # Commits would wait for WAL that nobody needs.
         store.resume(name)
         return True
 
@@ -328,6 +333,8 @@ class Keeper:
                 flushed, wants_reply, is_batching = position, False, False
                 # Until the repeated WAL has matched, the stored WAL may be of another history.
                 acknowledged = flushed if flushed >= store.end else 0
+                if self._report.wal is None or self._report.wal.start.bytes != store.start:
+                    self._send_report()  # It must tell of dropped WAL before commits go on.
                 connection.send(status_update(acknowledged, clock.wall(), wants_reply=is_silent))
                 if is_new and acknowledged and (position > begin or position >= server_end):
                     self._retry_s, is_new = FIRST_RETRY_S, False
@@ -369,7 +376,7 @@ class Keeper:
         directory = self._order.directory
         if isinstance(error, StoreFull):
             return _NotStreaming(KeeperState.FULL, str(error))
-        if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
+        if isinstance(error, OSError) and error.errno in NO_SPACE:
             return _NotStreaming(KeeperState.FULL, f"the disk of {directory} is full")
         cause = error.strerror if isinstance(error, OSError) else str(error)
         return _NotStreaming(KeeperState.FAILING, f"cannot use {directory}: {cause}")
@@ -422,7 +429,11 @@ class Keeper:
             raise _OrderChanged
         if new.needs_single_sender and not old.needs_single_sender:
             raise _OrderChanged
-        if new.number > old.number + 1:
+        if (old.keep_from is None) != (new.keep_from is None):
+            if self._store is None:
+                raise _OrderChanged  # This ends the delay before a retry.
+            self._send_report()  # This applies the order to the store.
+        elif new.number > old.number + 1:
             self._report_at = 0.0  # A daemon that has just connected waits for its first report.
 
     def _enter(self, state: KeeperState, detail: str = "") -> None:

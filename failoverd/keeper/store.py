@@ -12,6 +12,7 @@ the name with a position that hides a loss.
 from __future__ import annotations
 
 import contextlib
+import errno
 import json
 import os
 import secrets
@@ -30,6 +31,7 @@ from failoverd.text import size
 
 IDENTITY, POSITION = "identity", "position"
 INCOMPLETE_WRITE = "a write to a segment was incomplete"
+NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 
 SPARE_SEGMENTS = 8
 """How many old segments are kept for reuse. Overwriting a file is quicker than creating one."""
@@ -311,19 +313,30 @@ class Store:
         assert self.layout is not None
         self.flush()
         self._close_segment()
-        name, segment_bytes = self.layout.file_name(begins), self.layout.segment_bytes
+        name = self.layout.file_name(begins)
         if begins >= self.end:
             self.require_room()
             os.fdatasync(self._position)  # This bounds the search for the end after a power cut.
-            if spares := self._spares():
-                self.directory.rename(spares[0], name)
-            else:
-                # Flushes are quicker on blocks that were written before. That is not worth a
-                # second write of the segment if the server already has all of it.
-                is_backlog = server_end >= begins + segment_bytes
-                self.directory.create(name, segment_bytes, with_zeros=not is_backlog)
+            try:
+                self._add_segment(begins, server_end)
+            except OSError as error:
+                # A quota does not show in the free space, and others may have just taken that.
+                if error.errno not in NO_SPACE or not self._drop_oldest():
+                    raise
+                self._add_segment(begins, server_end)
         self._segment, self._segment_begins = os.open(self.directory.path / name, os.O_RDWR), begins
         self._segment_link = b"%d" % self._segment
+
+    def _add_segment(self, begins: int, server_end: int) -> None:
+        assert self.layout is not None
+        name, segment_bytes = self.layout.file_name(begins), self.layout.segment_bytes
+        if spares := self._spares():
+            self.directory.rename(spares[0], name)
+        else:
+            # Flushes are quicker on blocks that were written before. That is not worth a second
+            # write of the segment if the server already has all of it.
+            is_backlog = server_end >= begins + segment_bytes
+            self.directory.create(name, segment_bytes, with_zeros=not is_backlog)
 
     def _close_segment(self) -> None:
         descriptor, self._segment, self._segment_begins = self._segment, -1, -1
@@ -338,14 +351,24 @@ class Store:
         if self.layout is None or self.end % self.layout.segment_bytes:
             return
         segment_bytes = self.layout.segment_bytes
-        if self._unused_bytes() >= segment_bytes:
+        if self._unused_bytes() >= segment_bytes or self._drop_oldest():
             return
-        if self.may_drop_oldest and self.start + segment_bytes < self.end:
-            self.trim(self.start + segment_bytes)
-        elif self.directory.used_bytes() + segment_bytes > self.max_bytes:
+        if self.directory.used_bytes() + segment_bytes > self.max_bytes:
             raise StoreFull(f"{AT_MAX_SIZE} ({size(self.max_bytes)})")
-        else:
-            raise StoreFull(f"the disk of {self.directory.path} is nearly full")
+        raise StoreFull(f"the disk of {self.directory.path} is nearly full")
+
+    def _drop_oldest(self) -> bool:
+        """Release the oldest segment if that is allowed, and return whether there was one."""
+        assert self.layout is not None
+        start = self.start
+        if self.may_drop_oldest:
+            self.trim(start + self.layout.segment_bytes)
+        return self.start > start
+
+    def is_too_small_for(self, position: int) -> bool:
+        """Return whether several segments up to `position` are missing, and do not fit."""
+        assert self.layout is not None
+        return position - self.end > max(self._unused_bytes(), 2 * self.layout.segment_bytes)
 
     def needed_from(self, standby_end: int) -> int:
         """Return from where a standby may need WAL, allowing for an unfinished record.

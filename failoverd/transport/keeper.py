@@ -52,6 +52,8 @@ class KeeperProcess:
         self._last_number = int(clock.monotonic() * 1e6)
         self._done = -1
         """The number of the order to which `report` refers."""
+        self._last_dropping = -1
+        """The number of the latest order that lets the keeper drop its oldest WAL."""
         self._writer: asyncio.StreamWriter | None = None
         self._is_urgent = False
         """Whether the next process is started without the usual delay."""
@@ -185,7 +187,10 @@ class KeeperProcess:
                     lacks_service = is_interim and clock.monotonic() > service_due_at
                     self._done = message[0]
                     self.report = replace(
-                        message[1], outlives_daemon=not is_child, lacks_service=lacks_service
+                        message[1],
+                        outlives_daemon=not is_child,
+                        lacks_service=lacks_service,
+                        may_drop_oldest=self._done <= self._last_dropping,
                     )
                     self._is_urgent &= self._done < self._last_number
                     self._notify()
@@ -215,6 +220,9 @@ class KeeperProcess:
     def _send(self, order: Order) -> int:
         number = self._last_number = self._last_number + 1
         self._order = replace(order, number=number)
+        if order.source is not None and order.keep_from is None:
+            self._last_dropping = number
+            self.report = self.report and replace(self.report, may_drop_oldest=True)
         self._store_order()
         if self._writer is not None and not self._writer.is_closing():
             self._writer.write(encode_order(self._order))

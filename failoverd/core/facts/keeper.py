@@ -92,6 +92,11 @@ class KeeperReport:
     """Whether this report comes from failoverd-keeper.service."""
     lacks_service: bool = stored(False, added=True, omitted=True, compare=False)
     """Whether failoverd-keeper.service should have taken over from the daemon's child by now."""
+    may_drop_oldest: bool = stored(False, added=True, omitted=True)
+    """Whether the keeper has had an order without `keep_from` since it measured `wal`.
+
+    Its WAL may then begin later than reported, by any amount.
+    """
 
     @property
     def name(self) -> str:

@@ -11,6 +11,8 @@ import subprocess
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
 from failoverd.core.facts.keeper import KeeperReport, KeeperState, KeptWal
 from failoverd.core.facts.values import Lsn
 from failoverd.demo import postgres
@@ -18,6 +20,7 @@ from failoverd.demo.postgres import Server, sql
 from failoverd.keeper.control import Order, Source
 from failoverd.keeper.store import read_identity, read_wal
 from failoverd.transport.keeper import KeeperProcess
+from tests.cluster.harness import servers
 from tests.support.waiting import until
 
 MB = 1 << 20
@@ -148,3 +151,22 @@ def assert_waldump_agrees(server: Server, directory: Path, begin: int, wal: Kept
     command = [*waldump, "-s", str(wal.last_record), "-n", "2"]
     output = subprocess.run(command, capture_output=True, text=True, check=False).stdout
     assert [Lsn.parse(text) for text in re.findall(r"lsn: (\S+),", output)] == [wal.last_record]
+
+
+def wait_for_keeper(server, name):
+    sql(server, f"alter system set synchronous_standby_names = '{name}'; select pg_reload_conf();")
+    servers.wait_until(
+        lambda: sql(server, "select sync_state from pg_stat_replication") == "sync", "it is sync"
+    )
+
+
+@contextlib.contextmanager
+def small_disk(place: Path):
+    """Yield a file system of 8 MB, which is mounted in a namespace of its own."""
+    place.mkdir()
+    script = 'mount -t tmpfs -o size=8m tmpfs "$0" && echo mounted && exec cat'
+    command = ["unshare", "--user", "--map-root-user", "--mount", "sh", "-c", script, place]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+        if not holder.stdout.readline():
+            pytest.skip("this machine does not allow user namespaces")
+        yield Path(f"/proc/{holder.pid}/root{place}")

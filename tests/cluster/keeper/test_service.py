@@ -149,6 +149,28 @@ async def test_keeper_without_a_daemon_releases_only_what_a_standby_has(service,
     assert await driver.catch_up(primary) == driver.report.name
 
 
+async def test_keeper_without_a_daemon_does_not_return_to_an_order_to_drop(service, primary):
+    begin = flushed(primary)
+    async with service.daemon() as driver:
+        await driver.follow(primary, keep_from=None, max_bytes=4 * MB)
+        await service.takes_over(driver)
+        await driver.reaches(KeeperState.STREAMING)
+        driver.signal(signal.SIGSTOP)  # Only the file can now bring it the next order.
+        driver.send(keep_from=begin)
+        pid = driver.pid
+    os.kill(pid, signal.SIGKILL)
+    await service.replaces(pid)
+    await until(lambda: sql(primary, SENDER), "the next keeper streams")
+
+    write_wal(primary, 10 * MB)
+
+    await until(lambda: len(driver.segments()) == 4 and not sql(primary, SENDER), "it is full")
+    async with service.daemon() as driver:
+        driver.order = driver.process.latest_order
+        driver.send()
+        assert (await driver.reaches(KeeperState.FULL)).wal.start.bytes <= begin
+
+
 async def test_keeper_without_a_daemon_detaches_when_a_standby_is_promoted(
     service, primary, copy_of
 ):

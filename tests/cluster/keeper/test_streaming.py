@@ -1,7 +1,6 @@
 """The keeper stores a primary's WAL, acknowledges what it has flushed, and stays bounded."""
 
 import asyncio
-import contextlib
 import random
 import re
 import shutil
@@ -23,16 +22,11 @@ from tests.cluster.harness.keeper import (
     assert_waldump_agrees,
     flushed,
     message,
+    small_disk,
     source_of,
+    wait_for_keeper,
     write_wal,
 )
-
-
-def wait_for_keeper(server, name):
-    sql(server, f"alter system set synchronous_standby_names = '{name}'; select pg_reload_conf();")
-    servers.wait_until(
-        lambda: sql(server, "select sync_state from pg_stat_replication") == "sync", "it is sync"
-    )
 
 
 async def test_stored_wal_equals_the_primarys_from_keep_from_on(shared, keeper):
@@ -97,18 +91,6 @@ async def test_keeper_at_max_size_resumes_when_the_standby_catches_up(shared, ke
 
     keeper.send(keep_from=end - MB)
     assert (await keeper.assert_holds(shared, end - MB)).name == name
-
-
-@contextlib.contextmanager
-def small_disk(place: Path):
-    """Yield a file system of 8 MB, which is mounted in a namespace of its own."""
-    place.mkdir()
-    script = 'mount -t tmpfs -o size=8m tmpfs "$0" && echo mounted && exec cat'
-    command = ["unshare", "--user", "--map-root-user", "--mount", "sh", "-c", script, place]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
-        if not holder.stdout.readline():
-            pytest.skip("this machine does not allow user namespaces")
-        yield Path(f"/proc/{holder.pid}/root{place}")
 
 
 @pytest.mark.long

@@ -90,6 +90,8 @@ class Keeper:
 
     def obey(self, order: KeeperOrder | None) -> None:
         old, self.order = self.order, order
+        if self.may_drop_oldest and self.report is not None:
+            self.report = replace(self.report, may_drop_oldest=True)
         if (old and (old.node, old.timeline)) == (order and (order.node, order.timeline)):
             return
         if self.is_responsive:
@@ -127,6 +129,10 @@ class Keeper:
     def is_responsive(self) -> bool:
         is_started = self._process is not None and self.world.now >= self.starts_at
         return is_started and self.hung_since is None
+
+    @property
+    def may_drop_oldest(self) -> bool:
+        return self.order is not None and self.order.keep_from is None
 
     @property
     def has_room(self) -> bool:
@@ -299,8 +305,7 @@ class Keeper:
         directory = self.directory
         if self.has_room or directory is None:
             return True
-        is_useless = self.order is not None and self.order.keep_from is None
-        if is_useless and directory.start + SEGMENT < len(directory.wal):
+        if self.may_drop_oldest and directory.start + SEGMENT <= len(directory.wal):
             self._release(directory.start + SEGMENT)
             return True
         return False
@@ -320,10 +325,12 @@ class Keeper:
             self.world.log(KEEPER, f"is {state}")
         used_bytes = 0 if wal is None else wal.end - wal.start
         room_bytes = max(0, self.max_records * RECORD_BYTES - used_bytes)
-        if self.order is not None and self.order.keep_from is None:
+        if self.may_drop_oldest:
             room_bytes += used_bytes
         detail = "timed out" if state is KeeperState.CONNECTING else ""
-        self.report = KeeperReport(state, wal, detail, used_bytes, room_bytes)
+        self.report = KeeperReport(
+            state, wal, detail, used_bytes, room_bytes, may_drop_oldest=self.may_drop_oldest
+        )
 
     def _report_failing(self) -> None:
         if self._process is not None:

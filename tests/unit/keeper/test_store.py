@@ -229,6 +229,25 @@ def test_segments_that_no_keeper_wrote_are_set_aside_and_count_as_used(place):
         assert len(list(store.directory.set_aside[0].iterdir())) == 1
 
 
+@pytest.mark.parametrize("may_drop_oldest", [False, True])
+def test_quota_is_met_by_dropping_the_oldest_segment_only_if_allowed(
+    monkeypatch, place, may_drop_oldest
+):
+    def exceed_quota(*_):
+        raise OSError(errno.EDQUOT, "Disk quota exceeded")
+
+    fill(place / "wal", SEGMENT)
+    monkeypatch.setattr(os, "posix_fallocate", exceed_quota)
+    with opened(place / "wal") as store, contextlib.suppress(OSError):
+        store.may_drop_oldest = may_drop_oldest
+        store.resume(OLD)
+        append(store, WAL)
+
+    assert (store.start > 0, store.flushed) == (
+        (True, END) if may_drop_oldest else (False, SEGMENT)
+    )
+
+
 def test_end_that_was_found_after_a_power_cut_is_noted_for_the_next_opening(place):
     position = place / "wal" / "position"
     fill(place / "wal", WAL.records[3][2])
