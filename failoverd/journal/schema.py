@@ -18,10 +18,10 @@ from failoverd.core.state.machine import Machine
 from failoverd.journal.codec import VERSION, loads
 from failoverd.journal.errors import corrupt, decoding
 
-SCHEMA_VERSION = 9
+SCHEMA_VERSION = 10
 """The version of the journal's format.
 
-Versions 4 to 9 have the same tables as version 3. The number was raised because their records may
+Versions 4 to 10 have the same tables as version 3. The number was raised because their records may
 hold data that earlier releases cannot read.
 """
 

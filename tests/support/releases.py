@@ -32,6 +32,7 @@ RELEASES = (
     Release("0.2.0", 6, "440f49884ea6656a03e65bdd873b5fe12bd6e7f5"),
     Release("0.3.0", 7, "7f514b5f028b6c564f44ab20a518a9034a764296"),
     Release("0.4.0", 8, "e023c8adca32c96477c440889cb89b689da37681"),
+    Release("0.5.0", 9, "aa1ea73c74b13dae97f3ebd1d05afbc905896f33"),
 )
 """Every past release, oldest first. Add one when CHANGELOG.md gets a section after it."""
 PREVIOUS = RELEASES[-1]

@@ -29,6 +29,7 @@ from failoverd.journal.store import Journal
 from tests.support.journal_files import CHECKOUT, KEPT, in_a_file_system
 from tests.support.journal_records import all_records, keep, records_of, without_view
 from tests.support.scripted_failover import POLICY, WALL, Story, evidence, failover
+from tests.support.scripted_fallback import fallback
 from tests.support.scripted_overload import overloaded
 
 
@@ -70,7 +71,7 @@ async def write_of_this_version() -> Path:
     """
     directory = KEPT / "made"
     journal = Journal(directory)
-    for cluster, story in {**STORIES, "slow": overloaded}.items():
+    for cluster, story in {**STORIES, "slow": overloaded, "lagging": fallback}.items():
         await keep_with_basis(journal, story(), cluster)
         journal.decided(cluster, 1)
     journal.close()
