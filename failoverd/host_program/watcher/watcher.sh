@@ -76,7 +76,7 @@ run_main_loop() {
 	WITNESS_PSQL='' SESSION_WITNESS='' BEST_WITNESS='' QUESTION=0 WITHDRAWN=0 WITHDRAWS=no HELD=0 HOLD_CHECKED=0
 	LOGGED_IN=0 VERIFIED=0 UNITS_SUM=0 ENDED_JOBS='' TICKER='' TICKER_STARTED=0 BEAT_DUE=0
 	DELAYED_TICK=0 LATE_TICK=0 STARVED_SINCE=0 STALLED=0 LAST_REFUSED=0 SUSPENDED_PIDS='' BACKEND='' RENEWER='' RETAINED=0
-	SERVER='' SEARCHED=0 GONE=0 EXITED=no CRASH_STARTS=0 CRASH_STARTED=0
+	SERVER='' SEARCHED=0 GONE=0 EXITED=no CRASH_STARTS=0 CRASH_STARTED=0 SERVING_PROCESS=/proc/0 SHUTDOWN_SEARCHED=0
 	ASK_RUNNER=run_peer_command HAS_ANSWERED=no QUESTIONS='' FIFO_NUMBER=0 SESSION_NUMBER=1 TITLED=/proc/0
 	read_started "$$" && BEGAN=$STARTED && become_only_watcher && open_run || exit 1
 	# Where the kernel schedules each session as a group, the unit's Nice counts only within it.
@@ -89,6 +89,7 @@ run_main_loop() {
 	while :; do
 		keep_lease
 		notice_exit
+		notice_shutdown
 		keep_starting
 		keep_cleaning
 		write_state
@@ -212,6 +213,7 @@ handle_event() {
 		"$LEFTOVER":*" $second "*) LEFTOVER_ON="${LEFTOVER_ON%%" $second "*} ${LEFTOVER_ON#*" $second "}" ;;
 		esac
 		;;
+	followed) SERVING_PROCESS=/proc/0 ;;
 	replaced) leave ;;
 	*) handle_start_event ;;
 	esac

@@ -120,6 +120,22 @@ def test_primary_that_is_lost_during_a_reboot_is_replaced_although_a_third_host_
     cluster.assert_never_two_primaries()
 
 
+def test_temporary_table_does_not_hold_up_a_shutdown_without_receivers(lab):
+    cluster = InstalledCluster.build(lab, keeper=True)
+    primary, (standby,) = cluster.primary, cluster.standbys
+    primary.sql("create unlogged table cache as select 1")
+    psql = [f"{primary.bin_dir}/psql", "-XqAt", "-c", "create temporary table scratch ()"]
+    session = primary.spawn([*psql, "-c", "select 1", "-f", "-"], user="postgres")
+    assert session.stdout.readline() == "1\n"
+    for host in (cluster.monitor, standby):
+        cluster.begin_shutdown(host)
+    cluster.finish_shutdown(cluster.monitor, standby)
+    cluster.shut_down(primary)
+    cluster.power_on(*cluster.hosts)
+    assert_recovers(cluster)
+    assert primary.sql("table cache") == "1"
+
+
 def test_history_shows_a_reboot_of_all_hosts_that_ended_before_the_daemon_was_back(lab):
     cluster = InstalledCluster.build(lab)
     primary, (standby,) = cluster.primary, cluster.standbys
