@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 
-from failoverd.core.diagnosis.consumer_slots import awaited_consumers, consumer_slots
+from failoverd.core.diagnosis.consumer_slots import FOR_REJOIN, awaited_consumers, consumer_slots
 from failoverd.core.facts.cluster import Outcome, Slot
 from failoverd.core.facts.logical_slots import SlotFate, SlotOutcome
 from failoverd.core.facts.reserved_names import slot_name
@@ -338,7 +338,8 @@ def _inherited_slots(
     return tuple(
         slot
         for slot in machine.memory.slots_owed
-        if slot.logical or slot in of_consumers or (slot.active and slot.name not in own)
+        if slot.wal_status != FOR_REJOIN
+        and (slot.logical or slot in of_consumers or (slot.active and slot.name not in own))
     )
 
 

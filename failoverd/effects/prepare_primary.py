@@ -10,7 +10,7 @@ from __future__ import annotations
 import base64
 from dataclasses import replace
 
-from failoverd.core.diagnosis.consumer_slots import consumer_slots, slots_to_inherit
+from failoverd.core.diagnosis.consumer_slots import FOR_REJOIN, consumer_slots, slots_to_inherit
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.reserved_names import SLOT_NAME, slot_name
 from failoverd.core.facts.values import NodeName
@@ -21,7 +21,7 @@ from failoverd.effects.attempt import Attempt, failure_text
 from failoverd.effects.context import NOT_LEADING, EffectContext
 from failoverd.effects.own_primary import IDENTIFIER
 from failoverd.effects.unused_slots import drop_unused_slots
-from failoverd.text import size, sql_literal
+from failoverd.text import listed, size, sql_literal
 from failoverd.transport.budget import ServerBudget
 from failoverd.transport.postgres import SqlSession, connect
 
@@ -32,13 +32,14 @@ CHECKPOINT_S = 20.0
 SLOTS = """
 select coalesce(array_agg(slot_name::text order by slot_name), '{}') as names,
        current_setting('primary_slot_name') as own,
-       current_setting('archive_mode') <> 'off' as archives
+       current_setting('archive_mode') <> 'off' as archives,
+       pg_size_bytes(current_setting('max_slot_wal_keep_size')) as limit_bytes
   from pg_replication_slots
 """
 """A query for the new primary's replication slots.
 
 The column `own` is the slot that this node used on the old primary. It is not created here, because
-it would only retain WAL.
+it would only retain WAL. `limit_bytes` is negative if slots may retain any amount.
 """
 
 
@@ -84,6 +85,8 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
     # Nodes that will rejoin also need a slot, to retain the WAL written since the promotion.
     fenced = {*stopped, *_fenced_nodes(attempt)}
     returning = {slot_name(n) for n in fenced if context.nodes[n].replication} - names
+    of_lost = {s.name for s in absent if s.wal_status == FOR_REJOIN} - returning
+    absent = {s for s in absent if s.name not in of_lost}
     of_consumers = consumer_slots(absent, context.memory, context.nodes)
     missing = sorted({s.name for s in absent if s.active or s in of_consumers} | returning)
     unused = sorted(s.name for s in absent if s.name not in missing)
@@ -104,12 +107,15 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
                 f" ({failure_text(created)})"
             )
             raise attempt.not_done(why)
+    limit_bytes = None if retention else existing.row["limit_bytes"]
+    for_lost = await _retain_for_lost_nodes(attempt, of_lost, limit_bytes)
     if existing.row["archives"] and not stopped:
         archive = await _search_archive(attempt)
     checkpoint = await _checkpoint(attempt)
     notes = [
         f"replication slots created: {', '.join(missing)}" if missing else "",
         f"inactive slots not created: {', '.join(unused)}" if unused else "",
+        for_lost,
         await drop_unused_slots(attempt, existing.row["own"], None),
         retention,
         archive,
@@ -123,6 +129,37 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
     )
 
 
+async def _retain_for_lost_nodes(attempt: Attempt, slots: set[str], limit_bytes: int | None) -> str:
+    """Create slots for nodes that may never return, unless that could fill the disk.
+
+    `limit_bytes` is None if failoverd has just fitted the limit to the disk. A failure is only
+    noted, because a node without its WAL can still rejoin from a full copy.
+    """
+    context = attempt.context
+    nodes = sorted(
+        n for n, node in context.nodes.items() if node.replication and slot_name(n) in slots
+    )
+    if not nodes:
+        return ""
+    problem = "max_slot_wal_keep_size would let it fill the disk"
+    if limit_bytes is None or await _fits_on_disk(attempt, limit_bytes):
+        names = " ".join(map(slot_name, nodes))
+        answer = await attempt.act_now("slots", context.limits.freeze_s, slots=names)
+        problem = "" if answer.done else failure_text(answer)
+    return (
+        f"no slot retains WAL for {listed(nodes)}, which may need a full copy ({problem})"
+        if problem
+        else f"a slot retains WAL for the rejoin of {listed(nodes)}"
+    )
+
+
+async def _fits_on_disk(attempt: Attempt, limit_bytes: int) -> bool:
+    if limit_bytes < 0:
+        return False
+    answer = await attempt.ask("status", attempt.context.limits.freeze_s, free_space="yes")
+    return limit_bytes < min(map(int, answer.fields.get("free_bytes", ())), default=0)
+
+
 def _fenced_nodes(attempt: Attempt) -> set[NodeName]:
     """Return the nodes that answered this failover's fence. A host may have shut down since."""
     context = attempt.context
@@ -133,8 +170,8 @@ def _fenced_nodes(attempt: Attempt) -> set[NodeName]:
 
 async def _stopped_nodes(attempt: Attempt) -> dict[NodeName, tuple[str, ...]]:
     """Return the nodes that this failover stopped, each with the WAL files it had not archived."""
-    listed = await attempt.of_others(_unarchived_files)
-    return {name: files for name, files in listed.items() if files is not None}
+    unarchived = await attempt.of_others(_unarchived_files)
+    return {name: files for name, files in unarchived.items() if files is not None}
 
 
 async def _unarchived_files(node: Attempt) -> tuple[str, ...] | None:

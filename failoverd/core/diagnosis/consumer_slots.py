@@ -18,6 +18,9 @@ from failoverd.core.facts.values import NodeName
 CREATED = "reserved"
 """The `wal_status` of an owed slot that has been seen on the new primary."""
 
+FOR_REJOIN = "for rejoin"
+"""The `wal_status` of an owed slot that no primary has had yet, which is the old primary's own."""
+
 RETAINING_SLOT = "failoverd_consumers"
 """The slot with which a standby retains the WAL that the primary's consumers still need."""
 
@@ -49,7 +52,7 @@ def is_consumer_slot(slot: Slot, memory: Memory, nodes: Collection[NodeName]) ->
 def slots_to_inherit(memory: Memory) -> tuple[Slot, ...]:
     """Return the primary's slots, and the physical ones that it should have inherited itself."""
     usable = (slot for slot in memory.slots_owed if not (slot.logical or slot.wal_status == LOST))
-    owed = {slot.name: replace(slot, wal_status="") for slot in usable}
+    owed = {s.name: replace(s, wal_status="") if s.wal_status == CREATED else s for s in usable}
     own = (slot for slot in memory.slots if slot.name not in (*owed, *_NEVER_INHERITED))
     return (*own, *owed.values())
 

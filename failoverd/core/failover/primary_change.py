@@ -6,6 +6,7 @@ The new primary was promoted by this daemon, promoted by someone else, or adopte
 from __future__ import annotations
 
 from failoverd.core.diagnosis.consumer_slots import (
+    FOR_REJOIN,
     consumer_slots,
     slots_to_inherit,
     with_gaps_of_consumers,
@@ -78,7 +79,7 @@ def after_promotion(
         primary_boot_id="",
         slots=(),
         slots_wait_for={},
-        slots_owed=(*slots_to_inherit(machine.memory), *_slot_for_keeper(machine)),
+        slots_owed=(*slots_to_inherit(machine.memory), *_slot_for_old_primary(machine)),
         keep_from=machine.memory.keep_from
         and kept_across(machine, state.confirmed.switch_point or machine.requested_position),
         inventory=machine.memory.inventory.without(UnreplicatedKind.LOGICAL_SLOT),
@@ -134,15 +135,15 @@ def _kept_guarantee(machine: Machine, loss: WalLoss) -> bool:
     return loss.proven and not (loss.unverified or is_weakened or is_waived)
 
 
-def _slot_for_keeper(machine: Machine) -> tuple[Slot, ...]:
-    """Return a slot for the old primary, even if its host is lost, provided that there is a keeper.
+def _slot_for_old_primary(machine: Machine) -> tuple[Slot, ...]:
+    """Return a slot that retains the WAL since the promotion, even if the old primary is lost.
 
-    The keeper has no slot of its own. It relies on this one to resume after an interruption.
+    A rewind needs that WAL, and so does the keeper to resume after an interruption.
     """
     old = machine.memory.primary
-    if old is None or machine.keeper_seen is None:
+    if old is None:
         return ()
-    return (Slot(slot_name(old), active=True, wal_status="", retained_bytes=None),)
+    return (Slot(slot_name(old), active=True, wal_status=FOR_REJOIN, retained_bytes=None),)
 
 
 def why_down(machine: Machine, node: NodeName) -> str:

@@ -345,8 +345,22 @@ can_rewind() {
 	printf '%s\n' "$output" | grep -q -E '^(wal_log_hints setting: *on|Data page checksum version: *[1-9])'
 }
 
+# Succeed if a rewound server could get the WAL since the fork neither from the source nor from an
+# archive. pg_rewind does not check that. An archive cannot be ruled out by trying it, because its
+# command may work only with credentials from the server's unit.
+is_fork_segment_gone() {
+	has_source_removed_fork && ! { may_be_set restore_command && [ -n "$(configured restore_command)" ]; }
+}
+
+has_source_removed_fork() {
+	[ -n "${FORK-}" ] && is_lsn "$FD_oldest_wal" && read_position "$FD_oldest_wal" && [ "$fork" -lt "$BYTES" ]
+}
+
 rewind_or_copy() {
 	if ! can_rewind; then
+		make_full_copy
+	elif is_fork_segment_gone; then
+		REJOIN_NOTE="the primary no longer had the WAL that a rewind needs"
 		make_full_copy
 	elif lock_and_check && enter rehearsing && exec 9<&- && run_rewind --dry-run && put_aside; then
 		rewind

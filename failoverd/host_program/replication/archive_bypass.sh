@@ -121,7 +121,7 @@ must_rejoin_without_archive() {
 # Succeed if the primary has removed the WAL from which this node would stream.
 needs_archived_wal() {
 	case $METHOD in follow | rewind) ;; *) return 1 ;; esac
-	[ -n "${FORK-}" ] && is_lsn "$FD_oldest_wal" && read_position "$FD_oldest_wal" && [ "$fork" -lt "$BYTES" ]
+	has_source_removed_fork
 }
 
 print_forks() { read_parents "$1" && printf '%s' "$PARENTS"; }

@@ -286,6 +286,7 @@ STATEMENTS: dict[str, Simulate] = {
         "names": sorted((*map(slot_name, q.server.slots), *q.server.backup_slots)),
         "own": q.server.slot,
         "archives": False,
+        "limit_bytes": -1,
     },
     prepare_primary.CHECKPOINT: _privileged(lambda q: None),
     repoint.POSITION: _stalled_position,

@@ -395,6 +395,24 @@ async def test_rejoin_keeps_an_archive_that_it_needs_but_cannot_try(
     assert (await pair.rejoin()).field("method") == "follow"
 
 
+@pytest.mark.parametrize("method", ["copy", "rewind"], ids=["no-archive", "archive"])
+async def test_rewind_is_skipped_if_the_wal_since_the_fork_is_nowhere(
+    installation, work_dir, running, archive, method
+):
+    command = f"cp {archive}/%f %p" if method == "rewind" else ""
+    pair = Pair(installation, work_dir, running, restore_command=command)
+    pair.diverge()
+    postgres.kill(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    leave_new_wal_only_in_archive(pair, archive)
+
+    finished = await pair.rejoin()
+
+    assert finished.field("method") == method, finished.run.output
+    assert ("no longer had the WAL" in finished.field("note")) is (method == "copy")
+
+
 async def test_rejoin_uses_an_archive_whose_history_file_has_padded_positions(
     installation, work_dir, running, archive
 ):

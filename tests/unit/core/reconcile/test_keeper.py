@@ -17,7 +17,7 @@ from failoverd.core.state.events import OperatorPause
 from failoverd.core.state.results import Promoted
 from failoverd.core.state.states import Starting
 from tests.support.builders import HERE, PG1, PG2, PG3, TRIO, WORDS, dead, gone, healthy, says
-from tests.support.failover_stages import CONFIRMED, NOTHING
+from tests.support.failover_stages import CONFIRMED, NOTHING, promoting
 from tests.support.keeper import (
     DORMANT,
     KEPT,
@@ -113,6 +113,11 @@ def test_new_primary_retains_wal_for_the_lost_one_and_thus_for_the_keeper():
     daemon = with_keeper().powered_off().froze_keeper(kept()).answered(Salvage, NOTHING)
     daemon.answered(Promote, Promoted(WORDS))
     daemon.answered(Confirm, replace(CONFIRMED, switch_point=Lsn(HERE + 8)))
+    assert [slot.name for slot in daemon.machine.memory.slots_owed] == ["pg1"]
+
+
+def test_new_primary_retains_wal_for_the_lost_one_without_a_keeper_too():
+    daemon = promoting().answered(Promote, Promoted(WORDS)).answered(Confirm, CONFIRMED)
     assert [slot.name for slot in daemon.machine.memory.slots_owed] == ["pg1"]
 
 

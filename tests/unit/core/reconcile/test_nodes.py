@@ -213,7 +213,7 @@ def test_old_primarys_slots_are_prepared_on_new_primary():
     slots = (Slot("reports", True, "reserved", 100, logical=True),)
     daemon = three_failed_over(slots).answered(Thaw, Thawed(WORDS))
     asked = daemon.asked(PreparePrimary)[0]
-    assert [slot.name for slot in asked.slots] == ["reports"]
+    assert [slot.name for slot in asked.slots] == ["reports", "pg1"]
     daemon.answered(PreparePrimary, FAILED)
     assert not daemon.asked(PreparePrimary)
     daemon.wakes(10).answered(PreparePrimary, PrimaryPrepared(WORDS))
