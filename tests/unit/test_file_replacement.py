@@ -33,7 +33,7 @@ EXCEPTIONS = {
         wal_receive.sh:* slot_salvage.sh:* rewind_or_copy.sh:link_or_duplicate
         rewind_or_copy.sh:discard_torn_record
         archive.sh:verb_take_over keeper/directory.py:create keeper/directory.py:extend
-        keeper/store.py:_open_segment""",
+        keeper/store.py:_add_segment""",
     "It keeps the original next to a substitute, and put_in_place brings it back.": """
         settings.sh:lend_configuration""",
     "They write logs, caches, probes, locks and links that may be lost or out of date.": """
