@@ -34,7 +34,7 @@ def test_lost_standby_is_removed_and_restored_and_later_crash_loses_nothing(lab)
     pg3.pg_ctl_stop("immediate")
     pg1.wait_for_sql(NAMES, 'ANY 1 ("pg2")', 20)
     decided, done = (
-        'Commits will wait for ANY 1 ("pg2"), because',
+        'Commits will wait for ANY 1 ("pg2").',
         "pg1 now has synchronous_standby_names = 'ANY 1 (\"pg2\")'.",
     )
     lab.monitor.wait_until(lambda: done in journaled(lab), 10, "the answer is journaled")
@@ -54,9 +54,9 @@ def test_lost_standby_is_removed_and_restored_and_later_crash_loses_nothing(lab)
     assert ledger.check(primary, enough=100).lost == ()
 
 
-def crash_while_asynchronous(lab, *, max_data_loss):
+def crash_while_asynchronous(lab):
     """Crash the primary after it has committed without its only standby, then start the standby."""
-    failover = {"max_data_loss": max_data_loss, "salvage": False, "restart": False}
+    failover = {"max_data_loss": "1GB", "salvage": False, "restart": False}
     pg1, pg2, _, ledger = watched_with(lab, 1, synchronous_mode="managed", failover=failover)
     pg1.wait_for_sql(NAMES, 'ANY 1 ("pg2")', 20)
     pg2.pg_ctl_stop("fast")
@@ -68,23 +68,12 @@ def crash_while_asynchronous(lab, *, max_data_loss):
 
 
 @pytest.mark.campaign
-def test_crash_while_asynchronous_promotes_within_max_data_loss_and_reports_loss(lab):
-    _, pg2, ledger = crash_while_asynchronous(lab, max_data_loss="16MB")
-    assert new_primary(lab, 60) is pg2
-    ledger.wait_for_node("pg2", 15)
-    report = lab.monitor.failoverd("report", "--full").stdout
-    assert "acknowledged commits may be missing" in report
-    assert 0 < lab.monitor.metric("failoverd_wal_lost_bytes") < 16 << 20
-    assert ledger.check(pg2, enough=40).lost != ()
-
-
-@pytest.mark.campaign
 def test_crash_while_asynchronous_blocks_until_operator_accepts_loss(lab):
-    pg1, pg2, ledger = crash_while_asynchronous(lab, max_data_loss="0")
+    pg1, pg2, ledger = crash_while_asynchronous(lab)
     lab.monitor.wait_until(
         lambda: (
             (s := lab.monitor.status())["state"] == "blocked"
-            and "max_data_loss is 0" in s["blocked"]["why"]
+            and "may lack acknowledged commits" in s["blocked"]["why"]
         ),
         60,
         "the failover is blocked",
@@ -95,4 +84,5 @@ def test_crash_while_asynchronous_blocks_until_operator_accepts_loss(lab):
     assert new_primary(lab) is pg2
     ledger.wait_for_node("pg2", 15)
     assert "acknowledged commits may be missing" in lab.monitor.failoverd("report", "--full").stdout
+    assert 0 < lab.monitor.metric("failoverd_wal_lost_bytes") < 16 << 20
     assert ledger.check(pg2, enough=40).lost != ()
