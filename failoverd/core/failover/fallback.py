@@ -54,6 +54,8 @@ def _is_protected(machine: Machine, policy: Policy) -> bool:
     memory, keeper = machine.memory, observed_keeper(machine)
     if memory.promise is None or not memory.promise.is_dependable:
         return False
+    if keeper is not None and machine.keeper_seen and machine.keeper_seen.may_drop_oldest:
+        return False  # Its WAL may no longer begin where this report says.
     standbys = (p for n, p in memory.keeping.items() if n != KEEPER and not policy.nodes[n].never)
     if any(progress.is_prompt for progress in standbys):
         return not policy.keeper or memory.keep_from is not None

@@ -8,7 +8,7 @@ from dataclasses import replace
 from failoverd.core.diagnosis.impostors import senders_named
 from failoverd.core.diagnosis.streaming import has_missed_failover
 from failoverd.core.facts.cluster import ServerFacts
-from failoverd.core.facts.keeper import KEEPER
+from failoverd.core.facts.keeper import KEEPER, is_keeper
 from failoverd.core.facts.sync_guarantee import FlushGoal, ManagedStandbys, parse_setting
 from failoverd.core.facts.values import Lsn, NodeName
 from failoverd.core.failover.kept_wal import keeper_name
@@ -40,7 +40,9 @@ def _progress(
     before, name = machine.memory.keeping.get(node), names[node]
     if before is not None and before.seen_at == primary.seen_at:
         return before
-    flushed = [sender.flush_lsn for sender in senders_named(name, primary.senders)]
+    # The row of a connection that the receiver has abandoned must not stand for it.
+    rows = senders_named(name, primary.senders)
+    flushed = sorted((row.flush_lsn for row in rows if row.flush_lsn is not None), reverse=True)
     # If standbys share a name, count only as many as connected as pg_stat_replication has rows.
     rank = sorted(other for other in names if names[other] == name).index(node)
     flush_lsn = flushed[rank] if rank < len(flushed) else None
@@ -56,7 +58,7 @@ def _progress(
     if flush_lsn is None or end is None or not (caught_up or advanced or before):
         goal, is_prompt = None, caught_up
     else:
-        goal, is_prompt = _next_goal(node, before, flush_lsn, end, primary)
+        goal, is_prompt = _next_goal(name, before, flush_lsn, end, primary)
     away_since = (
         None if caught_up or advanced else (before and before.away_since) or primary.seen_at
     )
@@ -65,14 +67,14 @@ def _progress(
 
 
 def _next_goal(
-    node: NodeName, before: ManagedStandbys | None, flush_lsn: Lsn, end: Lsn, primary: ServerFacts
+    name: str, before: ManagedStandbys | None, flush_lsn: Lsn, end: Lsn, primary: ServerFacts
 ) -> tuple[FlushGoal | None, bool]:
     """Return what a receiver has yet to acknowledge, and whether it is less than a poll behind."""
     goal = None if before is None else before.goal
     required = parse_setting(primary.synchronous_standby_names)
     # The keeper replays nothing, so it cannot release a commit that uses `remote_apply`.
-    is_enough = node == KEEPER and required is not None and required.count == 1
-    commit = primary.waiting_xid if is_enough else None
+    is_enough = required is not None and required.count == 1 and required.covers(name)
+    commit = primary.waiting_xid if is_enough and is_keeper(name) else None
     if goal and (flush_lsn < goal.position or (commit is not None and commit == goal.commit)):
         return goal, False
     was_quick = before is not None and goal is not None and goal.since == before.seen_at

@@ -102,6 +102,30 @@ def test_fallback_ends_once_the_keepers_wal_continues_the_standbys(position, is_
     assert candidate_without_disk(daemon) == (PG2 if is_over else None)
 
 
+def test_fallback_lasts_until_the_keeper_has_confirmed_that_it_drops_nothing():
+    daemon = with_full_keeper(with_keeper(MANAGED))
+    daemon.report = KeeperReport(KeeperState.STREAMING, kept(), may_drop_oldest=True)
+    all_well = healthy(sync=WITH_KEEPER, senders=BOTH_ROWS), standby()
+    assert daemon.keeps_seeing(*all_well).machine.fallback is not None
+    daemon.report = replace(daemon.report, may_drop_oldest=False)
+    assert daemon.sees(*all_well).machine.fallback is None
+
+
+def test_abandoned_connection_of_the_keeper_causes_no_fallback():
+    rows = keeper_row(HERE), keeper_row(BEYOND)
+    primary = healthy(BEYOND, sync=WITH_KEEPER, senders=rows, sync_waiters=1)
+    assert with_keeper(MANAGED).keeps_seeing(primary, gone()).settings == {}
+
+
+def test_keeper_under_a_new_name_is_waited_for_instead_of_falling_back():
+    daemon, name = with_keeper(MANAGED), "failoverd_keeper_0000bbbb"
+    daemon.report = KeeperReport(KeeperState.STREAMING, kept(name=name))
+    for flushed in (HERE - 100, HERE):
+        rows = (keeper_row(flushed, name=name),)
+        daemon.sees(healthy(sync=WITH_KEEPER, senders=rows, sync_waiters=1, waiting_xid=7), gone())
+    assert daemon.settings == {PG1: f'ANY 1 ("pg2", "{name}")'}
+
+
 def paused(policy):
     return with_keeper(policy).happens(events.OperatorPause("ann"))
 
