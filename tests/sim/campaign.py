@@ -25,6 +25,7 @@ from tests.explore.explorer import explore
 from tests.explore.rules import invariants
 from tests.explore.scenarios import SCENARIOS
 from tests.sim.model.plan import (
+    DEFAULT_SEEDS,
     KEEPER_SEEDS,
     OVERLOAD_SEEDS,
     RECOVERY_SEEDS,
@@ -166,15 +167,16 @@ def run(names: list[str], workers: int, worlds: list[str], seconds: float) -> Fi
 
 
 def seeds_of(number: int) -> tuple[int, ...]:
-    """Return one seed of each range. The later ranges have one for only some numbers."""
+    """Return the seeds for a number. Over half of all seeds have the default settings."""
     periods = (
-        (0, 1),
-        (RECOVERY_SEEDS, 1),
-        (KEEPER_SEEDS, 5),
-        (SITE_SEEDS, 5),
+        (DEFAULT_SEEDS, 1),
+        (0, 4),
+        (RECOVERY_SEEDS, 4),
+        (KEEPER_SEEDS, 7),
+        (SITE_SEEDS, 10),
         (SHUTDOWN_SEEDS, 25),
-        (OVERLOAD_SEEDS, 10),
-        (STALL_SEEDS, 10),
+        (OVERLOAD_SEEDS, 20),
+        (STALL_SEEDS, 20),
     )
     return tuple(first + number // period for first, period in periods if number % period == 0)
 

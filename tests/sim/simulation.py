@@ -112,7 +112,7 @@ class Simulation:
 
     def _install(self, hosts: dict[NodeName, Host]) -> None:
         plan = self.plan
-        kinds = plan.gates or ("none" if plan.policy.dead_man else "old",) * len(hosts)
+        kinds = plan.gates or ("none" if plan.policy.dead_man else "attached",) * len(hosts)
         for host, kind in zip(hosts.values(), kinds, strict=True):
             installation = INSTALLATIONS[kind]
             host.gate, host.gate_attached = installation.gate, installation.is_attached

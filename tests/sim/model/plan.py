@@ -79,7 +79,7 @@ class Plan:
     gates: tuple[str, ...] = ()
     """Each node's installation, as a key of INSTALLATIONS.
 
-    The default is `none` if a dead-man switch is configured, and otherwise `old`.
+    The default is `none` if a dead-man switch is configured, and otherwise `attached`.
     """
     starts_at_boot: bool = True
     follows_way_back: bool = False
@@ -140,10 +140,12 @@ OVERLOAD_SEEDS = 5_000_000
 """Seeds from this one on lock catalogs and slow hosts down, and use the real probes."""
 STALL_SEEDS = 6_000_000
 """Seeds from this one on keep the primary from committing, and use the real probes."""
+DEFAULT_SEEDS = 7_000_000
+"""Seeds from this one on give the default settings to the faults of every earlier range."""
 
 
 def setup_policy(names: tuple[NodeName, ...]) -> Policy:
-    """Return the policy that `failoverd setup` configures, with a shorter rejoin delay."""
+    """Return the policy of `failoverd setup` for `synchronous: unmanaged`, rejoining sooner."""
     return Policy(
         nodes={name: NodePolicy(f"10.0.0.{n}") for n, name in enumerate(names, 1)},
         dead_man=DeadManPolicy(5.0),
@@ -159,8 +161,15 @@ def setup_policy(names: tuple[NodeName, ...]) -> Policy:
     )
 
 
+def default_policy(names: tuple[NodeName, ...]) -> Policy:
+    """Return the policy that `failoverd setup` configures by default, rejoining sooner."""
+    return replace(setup_policy(names), synchronous_managed=True, keeper=True)
+
+
 def plan_of(seed: int) -> Plan:
     plan = _basic_plan(seed)
+    if seed >= DEFAULT_SEEDS:
+        return _with_defaults(plan, random.Random(seed * 59 + 41))
     if seed >= STALL_SEEDS:
         rng = random.Random(seed * 53 + 37)
         return replace(_with_overloads(plan, rng), faults=draw_stalls(rng))
@@ -180,6 +189,41 @@ def site_policy(sites: tuple[str, ...], own_site: str, **changes: object) -> Pol
     nodes = zip(policy.nodes.items(), sites, strict=True)
     in_sites = {name: replace(node, site=site) for (name, node), site in nodes}
     return replace(policy, nodes=in_sites, own_site=own_site, **changes)  # type: ignore[arg-type]
+
+
+def _with_defaults(plan: Plan, rng: random.Random) -> Plan:
+    """Return a cluster as `failoverd setup` leaves it, with the faults of one of the ranges."""
+    names = NAMES[: rng.choice((2, 2, 3))]
+    policy = replace(default_policy(names), targets=plan.policy.targets)
+    theme = rng.choices(
+        ("basic", "outages", "receivers", "sites", "shutdowns", "overloads", "stalls"),
+        (6, 5, 5, 1, 1, 1, 1),
+    )[0]
+    match theme:
+        case "basic":
+            # The first receivers are named and the switch is armed during these three seconds.
+            faults = tuple(replace(fault, at=fault.at + 3.0) for fault in plan.faults)
+        case "outages":
+            faults = draw_watcher_faults(rng, draw_outages(rng, plan.faults))
+        case "receivers":
+            faults = draw_keeper_faults(rng, plan.faults)
+        case "sites":
+            sites = ("east", "east", "west")[-len(names) :]
+            own_site = rng.choice(("east", "west", "north"))
+            policy = site_policy(sites, own_site, synchronous_managed=True, keeper=True)
+            faults = draw_site_faults(rng, plan.faults)
+        case "shutdowns":
+            faults = draw_shutdowns(rng, plan.faults)
+        case "overloads":
+            faults = draw_overloads(rng)
+        case _:
+            faults = draw_stalls(rng)
+    return Plan(
+        plan.seed, faults, policy, None, ("",) * len(names), 1,
+        rebuilds=False, foreign=False, rate_s=0.25, gates=("attached",) * len(names),
+        trouble_ends=60.0, keeper_records=rng.choice((24, 10_000, 10_000)),
+        has_real_probes=theme in ("overloads", "stalls"),
+    )  # fmt: skip
 
 
 def _with_sites(plan: Plan, rng: random.Random) -> Plan:

@@ -67,6 +67,8 @@ def nodes(**changes: NodePolicy) -> dict[str, NodePolicy]:
     return {name: changes.get(name, NodePolicy(f"10.0.0.{n}")) for n, name in enumerate(NAMES, 1)}
 
 
+NO_RESTARTS = policy(restart=False)
+"""With this policy, a crashed primary stays down while the failover is held up."""
 HONEST = ("honest", "honest", "honest")
 
 
@@ -106,7 +108,10 @@ def _plain() -> Iterator[tuple[str, Plan]]:
     yield "a host that is lost, in silence", plan(GONE, agents=HONEST, rate_s=60.0, failovers=1)
     back = replace(GONE, lasts=12.0)
     yield "a host that was turned off comes back", plan(back, agents=HONEST, failovers=1)
-    yield "an agent that does not answer", plan(GONE, agents=("broken",) * 3, failovers=0)
+    yield (
+        "an agent that does not answer",
+        plan(GONE, agents=("broken",) * 3, gates=("none",) * 3, failovers=0),
+    )
     orphan = Fault(5.0, "crash with an orphan", "writer", 30.0)
     yield "an orphan", plan(orphan, failovers=1)
     hang = Fault(5.0, "hang", "writer", 30.0)
@@ -260,7 +265,7 @@ def _not_dead() -> Iterator[tuple[str, Plan]]:
         )
     yield (
         "the journal cannot be written",
-        plan(Fault(4.8, "journal fails", "writer", 9.0), CRASH, failovers=1),
+        plan(Fault(4.8, "journal fails", "writer", 9.0), CRASH, policy=NO_RESTARTS, failovers=1),
     )
     for mode in (Mode.OBSERVE, Mode.MANUAL):
         yield f"{mode}", plan(CRASH, policy=policy(mode=mode), failovers=0)
@@ -268,7 +273,10 @@ def _not_dead() -> Iterator[tuple[str, Plan]]:
     yield "paused", plan(pause, CRASH, failovers=1)
     works_on = [Fault(4.5, "order", "maintenance", number=n) for n in (0, 1)]
     yield "one standby in maintenance", plan(works_on[0], CRASH, failovers=1)
-    yield "both standbys in maintenance, until that ends", plan(*works_on, CRASH, failovers=1)
+    yield (
+        "both standbys in maintenance, until that ends",
+        plan(*works_on, CRASH, policy=NO_RESTARTS, failovers=1),
+    )
     yield "paused for ever", plan(Fault(4.5, "order", "pause", 60.0), CRASH)
     boot = Fault(5.0, "power loss", "writer", 4.0)
     yield "booted, and its server not seen since", plan(boot, recovery_s=30.0)
@@ -344,7 +352,10 @@ def _timings(every: int) -> Iterator[tuple[str, Plan]]:
 def _daemons(every: int) -> Iterator[tuple[str, Plan]]:
     for n in range(0, 12, every):
         write = Fault(4.9, "daemon dies at a write", "writer", 0.0, n)
-        yield f"dies at write {n} of a failover", plan(write, CRASH, seed=n, failovers=1)
+        yield (
+            f"dies at write {n} of a failover",
+            plan(write, CRASH, policy=NO_RESTARTS, seed=n, failovers=1),
+        )
         yield f"dies at write {n}, a host lost", plan(write, GONE, agents=HONEST, seed=n)
         at = round(5.2 + n * 0.15, 2)
         dies = Fault(at, "daemon dies", "writer", 1.0, 1)

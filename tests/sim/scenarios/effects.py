@@ -41,7 +41,10 @@ def _fences(plan: Planned) -> Scenarios:
     clone = at_step("stop", "a clone answers", OLD, 3.0)
     restarted = at_step("stop", "crash and restart", OLD)
     yield "another directory is stopped", plan(CRASH, replace(clone, number=1))
-    yield "a clone is stopped, the primary answers", plan(CRASH, clone, restarted, failovers=0)
+    yield (
+        "a clone is stopped, the primary answers",
+        plan(CRASH, clone, restarted, gates=("none",) * 3, failovers=0),
+    )
     yield "a clone is stopped, standbys stream", plan(HANG, clone)
     yield "the guard is removed", plan(CRASH, at_step("guard written", "guard removed", OLD))
     continued = at_step("Fence", "continued", OLD)
