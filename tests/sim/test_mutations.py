@@ -165,4 +165,4 @@ def test_seed_that_detects_a_defect_is_shrunk_and_printed():
     before, after, story = found
     assert after < before
     assert "before the journal has it" in story
-    assert "watching -> suspect" in story
+    assert "is started by its operator as a primary" in story

@@ -190,7 +190,7 @@ def _synchronous() -> Iterator[tuple[str, Plan]]:
 
 def _limits() -> Iterator[tuple[str, Plan]]:
     again = Fault(11.0, "crash", "writer", 30.0)
-    slow = policy(cooldown_s=14.0)
+    slow = policy(cooldown_s=14.0, restart=False)
     yield "again within the cooldown", plan(CRASH, again, policy=slow, rebuilds=True)
     for target, number in (("back", 0), ("forward", 2)):
         is_set = Fault(10.0, "wall clock jumps", "writer", 0.0, number)
@@ -203,7 +203,12 @@ def _limits() -> Iterator[tuple[str, Plan]]:
         yield (
             f"{most} a day",
             plan(
-                CRASH, again, third, policy=policy(max_per_day=most), rebuilds=True, failovers=most
+                CRASH,
+                again,
+                third,
+                policy=policy(max_per_day=most, restart=False),
+                rebuilds=True,
+                failovers=most,
             ),
         )
     behind = Fault(4.0, "cut from standbys", "writer", 30.0)
