@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from failoverd.core.facts.cluster import ServerFacts
-from failoverd.core.facts.commits import Activity
+from failoverd.core.facts.commits import FAILING_ABORTS_PER_COMMIT, Activity
 from failoverd.core.facts.values import Instant, Lsn
 from failoverd.transport.pace import Pace
 
@@ -18,6 +18,9 @@ STEADY_POLLS = 3
 """After this many polls in a row with commits, one without any is suspicious."""
 
 PAGE_HEADER_BYTES = 40
+
+END_RECORD_BYTES, CHANGE_RECORD_BYTES = 40, 56
+"""The smallest WAL records for a commit or an abort, and for a changed row."""
 
 
 class ActivityProbe:
@@ -41,16 +44,15 @@ class ActivityProbe:
         previous, self._previous = self._previous, (server.seen_at, next_xid, position)
         if previous is None or next_xid < previous[1]:
             return None
-        commits, aborts = _count(row["outcomes"] or "", next_xid - previous[1])
-        wal_bytes = max(0, position - previous[2])
-        if not wal_bytes:
-            # NOTIFY, unlogged and asynchronous commits need no disk, and replayed ones are old.
-            commits = 0
+        transactions, wal_bytes = next_xid - previous[1], max(0, position - previous[2])
+        commits, aborts = _count(row["outcomes"] or "", transactions)
+        commits = min(commits, _most_durable_commits(wal_bytes, transactions))
         inserted = Lsn.parse(row["inserted_lsn"]) if row["inserted_lsn"] else position
         has_unflushed_wal = inserted - position > PAGE_HEADER_BYTES
         self._is_flush_stuck = has_unflushed_wal and self._had_unflushed_wal and not wal_bytes
         has_stopped = self._busy_polls >= STEADY_POLLS or aborts > 0 or self._is_flush_stuck
-        self._is_suspicious = not commits and (self._is_suspicious or has_stopped)
+        do_commits_fail = aborts >= FAILING_ABORTS_PER_COMMIT * commits
+        self._is_suspicious = do_commits_fail and (self._is_suspicious or has_stopped)
         self._had_unflushed_wal = has_unflushed_wal
         if commits or aborts:
             self.do_writes_abort = aborts >= commits
@@ -71,6 +73,15 @@ class ActivityProbe:
             return False
         self._is_suspicious, self._tested_at = False, now
         return True
+
+
+def _most_durable_commits(wal_bytes: int, transactions: int) -> int:
+    """Return how many of these transactions can have made a change that has reached the disk.
+
+    Asynchronous commits succeed on a hung disk. So do those that only send NOTIFY or change
+    unlogged tables, which write nothing but their commit record, and need no room either.
+    """
+    return max(0, wal_bytes - END_RECORD_BYTES * transactions) // CHANGE_RECORD_BYTES
 
 
 def _count(outcomes: str, transactions: int) -> tuple[int, int]:

@@ -68,6 +68,26 @@ async def test_commits_that_need_no_disk_do_not_hide_a_hung_one(server):
     assert Outcome.TIMED_OUT in [result.write.outcome for result in rounds]
 
 
+async def test_commits_count_only_if_they_have_logged_a_change(server):
+    expected = {
+        "notify jobs;": 0,
+        "insert into cache default values;": 0,
+        "insert into bare default values;": 5,
+        "delete from bare where ctid = (select min(ctid) from bare);": 5,
+    }
+    postgres.sql(server, "create table bare (); insert into bare select from generate_series(1, 5)")
+    servers.suspend_background_writers(server)
+    is_flushed = "select pg_current_wal_flush_lsn() = pg_current_wal_insert_lsn()"
+    activities = {}
+    async with sql_probe(server) as poll:
+        # The first statements may prune the catalogs, which writes WAL.
+        for statement in (*expected, *expected):
+            postgres.sql(server, statement * 5)
+            servers.wait_until(lambda: postgres.sql(server, is_flushed) == "t", "the flush")
+            activities[statement] = (await poll()).activity
+    assert {statement: seen.commits for statement, seen in activities.items()} == expected
+
+
 async def test_caught_errors_show_as_aborts_beside_their_commits(server):
     catch = "begin insert into orders values (0); exception when unique_violation then end;"
     async with sql_probe(server) as poll:

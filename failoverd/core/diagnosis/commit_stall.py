@@ -31,7 +31,11 @@ from failoverd.core.facts.cluster import (
     NodeReport,
     Outcome,
 )
-from failoverd.core.facts.commits import OUT_OF_TRANSACTION_IDS, SLOW_COMMIT_S
+from failoverd.core.facts.commits import (
+    FAILING_ABORTS_PER_COMMIT,
+    OUT_OF_TRANSACTION_IDS,
+    SLOW_COMMIT_S,
+)
 from failoverd.core.facts.values import Instant, NodeName
 from failoverd.core.policy import Policy
 from failoverd.fast_replace import replace
@@ -55,9 +59,6 @@ LEAST_FREE_BYTES = 64 << 20
 
 BUSY_COMMITS_A_SECOND, BUSY_WAL_BYTES_A_SECOND = 5, 1 << 20
 """At these rates, the primary counts as working for the whole time between two polls."""
-
-FAILING_ABORTS_PER_COMMIT = 8
-"""From this many aborted transaction IDs for each commit, the applications count as failing."""
 
 
 def track_commit_stall(view: PrimaryView) -> CommitStall | None:

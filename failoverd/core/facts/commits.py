@@ -9,6 +9,9 @@ from failoverd.core.facts.values import Instant
 SLOW_COMMIT_S = 2.0
 """A test commit that takes longer counts as failed, unless `detection.timeout` is longer."""
 
+FAILING_ABORTS_PER_COMMIT = 8
+"""From this many aborted transaction IDs for each commit, the applications count as failing."""
+
 OUT_OF_TRANSACTION_IDS = "54000"
 """The SQLSTATE with which a server refuses writes to prevent a wraparound."""
 
@@ -24,7 +27,7 @@ class Activity:
 
     since: Instant
     commits: int
-    """Commits count only if `wal_bytes` shows that WAL has reached a disk in the same period."""
+    """Commits count only as far as `wal_bytes` shows that their changes have reached a disk."""
     aborts: int
     """This includes each subtransaction whose error was caught, which looks the same."""
     wal_bytes: int

@@ -55,6 +55,9 @@ def test_commits_that_a_standby_replays_without_new_wal_are_not_counted():
         pytest.param([(9, "c", 0), (10, "a", 0)], True, id="aborts"),
         pytest.param([(9, "c", 0), (9, "c", 500), (9, "c", 500)], True, id="unflushed WAL"),
         pytest.param([(n, "c", 500, 0) for n in range(9, 12)], True, id="commits need no disk"),
+        pytest.param([(9, "c", 0, 0), (13, "ccca", 0, 160)], True, id="only NOTIFY succeeds"),
+        pytest.param([(9, "c", 0), (19, "caaaaaaaaa", 0)], True, id="nearly all abort"),
+        pytest.param([(9, "c", 0), (13, "acac", 0)], False, id="caught errors"),
     ],
 )
 def test_early_test_needs_a_reason_and_is_not_repeated(polls, is_due):
