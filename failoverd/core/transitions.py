@@ -26,6 +26,7 @@ from failoverd.core.failover.failed_promotion import (
     after_failed_promotion,
     after_retirement,
     blocked_by_removed_node,
+    confirmed_by_keeper,
 )
 from failoverd.core.failover.fence_proof import (
     after_proof,
@@ -501,7 +502,7 @@ def paused(
 
 def blocked(
     state: Blocked, machine: Machine, event: Event, now: Now, policy: Policy
-) -> Blocked | Watching | Suspect | Starting | Fencing | Confirming | Reverting | Paused:
+) -> Blocked | Watching | Suspect | Starting | Fencing | Confirming | Settling | Reverting | Paused:
     """Handle the blocked state: wait until the primary recovers or the obstacle is gone.
 
     The failover is retried when its timer expires.
@@ -512,6 +513,8 @@ def blocked(
     if machine.memory.primary is None:
         disputed = machine.several_write or later_primary_missing(machine)
         return Starting() if due and disputed is None else state
+    if settling := confirmed_by_keeper(machine, now, policy):
+        return settling
     match state.returns_to:
         case Fencing() as again:
             return while_fence_is_pending(state, again, machine, policy, due=due)

@@ -88,6 +88,7 @@ def decode_report(line: bytes) -> tuple[int, KeeperReport]:
     order_number, fields = json.loads(line)
     if wal := fields["wal"]:
         positions = {name: Lsn(**wal[name]) for name in ("start", "end", "last_record")}
-        fields["wal"] = KeptWal(**_known(KeptWal, wal | positions))
+        history = tuple((parent, Lsn(**fork)) for parent, fork in wal.get("history", ()))
+        fields["wal"] = KeptWal(**_known(KeptWal, wal | positions | {"history": history}))
     fields |= {"state": KeeperState(fields["state"]), "set_aside": tuple(fields["set_aside"])}
     return order_number, KeeperReport(**_known(KeeperReport, fields))

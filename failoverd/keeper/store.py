@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import itertools
 import json
 import os
 import secrets
@@ -118,7 +119,10 @@ class Store:
         last, end = self._records[:2] if is_as_found else (self.flushed, self.flushed)
         identifier = SystemIdentifier(self.layout.system_identifier)
         timeline = Timeline(self.layout.timeline)
-        return KeptWal(self.name, identifier, timeline, Lsn(self.start), Lsn(end), Lsn(last))
+        switches = itertools.pairwise(self.layout.history)
+        history = tuple((Timeline(parent), Lsn(fork)) for (parent, _), (_, fork) in switches)
+        positions = Lsn(self.start), Lsn(end), Lsn(last)
+        return KeptWal(self.name, identifier, timeline, *positions, history)
 
     # Reading what is on disk.
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from failoverd.core.facts.evidence import WalEnd
 from failoverd.core.facts.storage import stored
-from failoverd.core.facts.values import Lsn, NodeName, SystemIdentifier, Timeline
+from failoverd.core.facts.values import Lsn, NodeName, SystemIdentifier, Timeline, TimelineHistory
 
 KEEPER = NodeName("the keeper")
 """Stands for the keeper where a node's name is expected. No node can have this name."""
@@ -55,6 +55,8 @@ class KeptWal:
     """Where the WAL ends. For a detached keeper, this is the end of the last complete record."""
     last_record: Lsn
     """For a detached keeper, where the last complete record begins."""
+    history: TimelineHistory = stored((), added=True, omitted=True, compare=False)
+    """The history of `timeline`. An older keeper does not report it."""
 
     @property
     def wal_end(self) -> WalEnd:

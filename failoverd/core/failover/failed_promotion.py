@@ -8,14 +8,16 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from failoverd.core.facts.evidence import Evidence
 from failoverd.core.facts.values import NodeName, Now
 from failoverd.core.failover.fence_proof import fence_again
 from failoverd.core.failover.incident_elections import final_election
+from failoverd.core.failover.kept_wal import successor_wal
 from failoverd.core.failover.preconditions import block
 from failoverd.core.policy import Policy
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.results import REPLAYING, EffectFailed, Result, Retired
-from failoverd.core.state.states import Blocked, BlockReason, Fencing, Promoting
+from failoverd.core.state.results import REPLAYING, Confirmed, EffectFailed, Result, Retired
+from failoverd.core.state.states import Blocked, BlockReason, Fencing, Promoting, Settling
 
 MAX_PROMOTION_ATTEMPTS = 2
 """How many times promoting one standby may fail before another standby is tried."""
@@ -91,6 +93,26 @@ def _was_promoted(machine: Machine, node: NodeName) -> bool:
 def _is_down(machine: Machine, node: NodeName) -> bool:
     facts = machine.view.report(node).current_host_facts
     return facts is not None and not facts.processes
+
+
+def confirmed_by_keeper(machine: Machine, now: Now, policy: Policy) -> Settling | None:
+    """Complete the failover to a node that was lost after the keeper had begun to follow it.
+
+    It may have acknowledged commits. As the primary, it is replaced by an ordinary failover, which
+    gets those commits from the keeper.
+    """
+    wal, node = successor_wal(machine), min(machine.promotion_requested, default=None)
+    if wal is None or node is None or node not in policy.nodes or machine.writers:
+        return None
+    report = machine.view.report(node)
+    if report.heard or report.host.look.ok:
+        return None
+    evidence = Evidence(f"the keeper has WAL that {node} wrote on timeline {wal.timeline}")
+    fork = None if node in machine.memory.forked else dict(wal.history).get(machine.memory.timeline)
+    confirmed = Confirmed(
+        wal.timeline, wal.end, False, (), "its host is lost", evidence, fork, history=wal.history
+    )
+    return Settling(node, confirmed, until=now.monotonic)
 
 
 def blocked_by_removed_node(

@@ -48,6 +48,15 @@ def _usable(wal: KeptWal | None, machine: Machine) -> KeptWal | None:
     return wal if wal.timeline == memory.timeline else None
 
 
+def successor_wal(machine: Machine) -> KeptWal | None:
+    """Return the keeper's WAL if it has followed the promoted standby since it was frozen."""
+    frozen, wal = machine.keeper_frozen, machine.keeper_seen and machine.keeper_seen.wal
+    if frozen is None or wal is None or wal.system_identifier != machine.memory.system_identifier:
+        return None
+    is_later = wal.timeline > max(frozen.timeline, machine.memory.timeline)
+    return wal if is_later and wal.history else None
+
+
 def checked_against_keeper(proof: FenceProof, machine: Machine) -> FenceProof:
     """Discard the end of the old primary's WAL if the keeper shows that some is missing."""
     kept = frozen_keeper(machine)

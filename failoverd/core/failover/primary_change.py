@@ -20,8 +20,8 @@ from failoverd.core.facts.evidence import ProofKind, WalLoss
 from failoverd.core.facts.maintenance import shutdown_maintenance
 from failoverd.core.facts.reserved_names import slot_name
 from failoverd.core.facts.unreplicated import UnreplicatedKind
-from failoverd.core.facts.values import Instant, NodeName, Now, Timeline, TimelineHistory
-from failoverd.core.failover.kept_wal import kept_across
+from failoverd.core.facts.values import Instant, Lsn, NodeName, Now, Timeline, TimelineHistory
+from failoverd.core.failover.kept_wal import kept_across, successor_wal
 from failoverd.core.state.jobs import RECORDED, Job, NodeJob, job_after_proof, restart_job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.probe_results import seen_since
@@ -112,10 +112,14 @@ def _implied_history(machine: Machine, state: Settling) -> TimelineHistory | Non
     If that host is lost, only the history lets a standby use the keeper's WAL of the new timeline.
     """
     memory, confirmed, frozen = machine.memory, state.confirmed, machine.frozen.get(state.primary)
+    if (kept := successor_wal(machine)) and kept.timeline == confirmed.timeline:
+        return kept.history
     fork, position = confirmed.replayed_lsn, machine.requested_position
     parents = () if memory.timeline == 1 else memory.history
-    if frozen is None or parents is None or fork is None or position is None or fork > position:
+    if frozen is None or parents is None or fork is None or position is None:
         return None
+    if fork > position and fork not in _ends_of_salvage(machine):
+        return None  # It may have replayed WAL of its own after a crash.
     timeline = frozen.timeline or memory.standby_timelines.get(state.primary, Timeline(1))
     is_plain = timeline == memory.timeline == confirmed.timeline - 1
     return (
@@ -123,6 +127,12 @@ def _implied_history(machine: Machine, state: Settling) -> TimelineHistory | Non
         if is_plain and state.primary not in memory.forked
         else None
     )
+
+
+def _ends_of_salvage(machine: Machine) -> set[Lsn]:
+    """Return where the WAL of each source ends that a salvage can have copied."""
+    ends = (wal.end for wal in (machine.requested_wal_end, machine.keeper_frozen) if wal)
+    return {*ends, *(standby.position for standby in machine.frozen.values())}
 
 
 def _kept_guarantee(machine: Machine, loss: WalLoss) -> bool:

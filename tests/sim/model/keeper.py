@@ -43,6 +43,7 @@ class Directory:
     start: int
     wal: list[int]
     """The cluster's WAL up to the keeper's end. It has only the records from `start` on."""
+    history: tuple[tuple[int, int], ...] = ()
 
     def holds(self, position: int, record: int) -> bool:
         return self.start <= position < len(self.wal) and self.wal[position] == record
@@ -53,6 +54,7 @@ class Directory:
         return KeptWal(
             self.name, SystemIdentifier(self.system), Timeline(self.timeline),
             lsn(self.start), lsn(end), lsn(max(self.start, end - 1)),
+            tuple((Timeline(parent), lsn(fork)) for parent, fork in self.history),
         )  # fmt: skip
 
 
@@ -267,6 +269,7 @@ class Keeper:
         if directory is None:
             directory = self.directory = Directory("", server.system, server.timeline, 0, [])
             may_skip = True
+        directory.history = tuple(server.history)
         if may_skip and needed_from >= len(directory.wal):
             directory.wal = server.wal[:needed_from]
             self._release(needed_from)

@@ -11,8 +11,8 @@ from failoverd.core.facts.evidence import WalEnd, WalLoss
 from failoverd.core.facts.keeper import KEEPER, KeeperReport, KeeperState
 from failoverd.core.facts.values import Lsn, Timeline
 from failoverd.core.failover.crash_restart_safety import required_position
-from failoverd.core.state.effects import Fence, FreezeKeeper, Promote, Salvage
-from failoverd.core.state.results import Fenced, NotSalvaged, Salvaged
+from failoverd.core.state.effects import Confirm, Fence, FreezeKeeper, Promote, Salvage
+from failoverd.core.state.results import Fenced, NotSalvaged, Promoted, Salvaged
 from failoverd.core.state.states import Blocked, Electing, Promoting, Reverting, Salvaging
 from tests.support.builders import (
     FAILED,
@@ -26,7 +26,7 @@ from tests.support.builders import (
     healthy,
     proof,
 )
-from tests.support.failover_stages import NOTHING
+from tests.support.failover_stages import CONFIRMED, NOTHING
 from tests.support.keeper import (
     DORMANT,
     SEGMENT,
@@ -153,3 +153,45 @@ def test_restarted_primary_must_have_the_keepers_complete_records(last_record, r
     wal = replace(kept(HERE + 9000), last_record=Lsn(HERE + last_record))
     daemon.report = KeeperReport(KeeperState.CONNECTING, wal)
     assert required_position(daemon.sees(dead(), standby()).machine) == Lsn(HERE + required)
+
+
+FORKED_HERE = ((Timeline(1), Lsn(HERE)),)
+FOLLOWING = KeeperReport(
+    KeeperState.CONNECTING, replace(kept(HERE + 500, timeline=2), history=FORKED_HERE)
+)
+
+
+def promoting_after_salvage():
+    return copying().answered(Salvage, COPIED)
+
+
+def test_unread_history_is_known_after_a_salvage():
+    daemon = promoting_after_salvage().answered(Promote, Promoted(WORDS))
+    daemon.answered(Confirm, replace(CONFIRMED, replayed_lsn=Lsn(HERE)))
+    assert daemon.machine.memory.history == FORKED_HERE
+
+
+def test_unread_history_is_taken_from_the_keeper():
+    daemon = promoting_after_salvage().answered(Promote, Promoted(WORDS))
+    daemon.report = FOLLOWING
+    daemon.sees(gone(), gone()).answered(Confirm, CONFIRMED)
+    assert daemon.machine.memory.history == FORKED_HERE
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+@pytest.mark.parametrize("unanswered", [Promote, Confirm])
+def test_lost_candidate_is_the_primary_if_the_keeper_has_followed_it(unanswered, is_restarted):
+    daemon = promoting_after_salvage()
+    if unanswered is Confirm:
+        daemon.answered(Promote, Promoted(WORDS))
+    daemon.answered(unanswered, FAILED).report = FOLLOWING
+    if is_restarted:
+        daemon.restarted().sees(gone(), gone()).answered(Fence, FAILED)
+    memory = daemon.sees(gone(), gone()).machine.memory
+    assert (memory.primary, memory.timeline, memory.history) == (PG2, 2, FORKED_HERE)
+    assert daemon.machine.kept_out(PG1)
+
+
+def test_lost_candidate_is_not_the_primary_if_the_keeper_never_followed_it():
+    daemon = promoting_after_salvage().answered(Promote, FAILED).sees(gone(), gone())
+    assert daemon.machine.memory.primary == PG1
