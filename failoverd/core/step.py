@@ -38,6 +38,9 @@ request can no longer take effect. If the fence is proved again meanwhile, Fenci
 Promoting, with the same candidate. transitions.py has one function for each state, whose return
 type lists what may follow. commands/operator_commands.py lists the transitions that commands add.
 
+A node that someone else has promoted is adopted by the same path. It is the only candidate, and
+nothing can be copied to it, so Electing leads straight to Promoting (failover/adoption.py).
+
 Work that may outlast a failover is not a state. A rejoin, a restart, a start gate or the dead-man
 switch has a record of its own in the machine, which a module in reconcile/ keeps up to date.
 
@@ -108,6 +111,7 @@ from failoverd.core.policy import Policy
 from failoverd.core.reconcile.crash_restarts import update_restarts
 from failoverd.core.reconcile.dead_man import update_dead_man
 from failoverd.core.reconcile.derived import update_derived
+from failoverd.core.reconcile.foreign_commits import update_foreign_commits
 from failoverd.core.reconcile.forgotten_freezes import update_forgotten_freezes
 from failoverd.core.reconcile.hold import update_given_up_wal, update_hold
 from failoverd.core.reconcile.keeper import update_keep_from
@@ -215,6 +219,7 @@ def _occasion_of(event: events.Event, machine: Machine) -> On:
 BEFORE_TRANSITION: tuple[tuple[On, Callable[[Machine, Inputs], Machine]], ...] = (
     (On.POLL, lambda m, _: update_targets(m)),
     (On.POLL, lambda m, _: update_given_up_wal(m)),
+    (On.POLL, lambda m, i: update_foreign_commits(m, i.policy)),
     # The synchronous standbys, restarts and rejoins below all leave out a node in maintenance.
     (On.POLL, lambda m, i: update_shutdown_maintenance(m, i.now, i.policy)),
     (On.POLL_OUTSIDE_FAILOVER, lambda m, i: forget_removed_nodes(m, i.policy)),

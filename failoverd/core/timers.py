@@ -10,6 +10,7 @@ from dataclasses import replace
 from failoverd.core.diagnosis.diagnosis import stopped_long_enough_at
 from failoverd.core.facts.storage import RETRY, MarkedFields
 from failoverd.core.facts.values import Instant, NodeName, Now, in_seconds, is_due
+from failoverd.core.failover.adoption import awaits_evidence
 from failoverd.core.failover.fence_proof import standbys_to_await
 from failoverd.core.failover.logical_slots import awaits_probe
 from failoverd.core.failover.preconditions import needs_newer_look
@@ -46,7 +47,9 @@ def wake_at(machine: Machine, now: Now, policy: Policy) -> Instant | None:
         case states.Reverting(retry_at=at) if at is not None:
             deadlines.append(at)
         case states.Electing(awaits_keeper=False) as state if not (
-            standbys_to_await(state, machine, policy) or awaits_probe(machine)
+            standbys_to_await(state, machine, policy)
+            or awaits_probe(machine)
+            or awaits_evidence(state, machine, now)
         ):
             deadlines.append(now.monotonic)  # The standbys were frozen during the fence.
         case states.Paused() if machine.paused_until is not None:

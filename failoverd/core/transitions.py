@@ -19,8 +19,8 @@ from failoverd.core.diagnosis.diagnosis import (
     describe,
     diagnose,
 )
-from failoverd.core.facts.values import Now, in_seconds
-from failoverd.core.failover import logical_slots, salvage
+from failoverd.core.facts.values import Lsn, Now, in_seconds
+from failoverd.core.failover import adoption, logical_slots, salvage
 from failoverd.core.failover.dead_man_fence import fired_without_successor
 from failoverd.core.failover.failed_promotion import (
     after_failed_promotion,
@@ -120,23 +120,33 @@ def starting(
         return Watching()
     if machine.several_write:
         return blocked_by_split_brain(machine, now)
-    missing_primary = later_primary_missing(machine)
+    missing_primary = later_primary_missing(machine, policy)
     if missing_primary is not None:
-        advice = "start the newer primary, or continue without it: failoverd adopt NODE"
+        advice = "start the other primary, or continue without it: failoverd adopt NODE"
         return block(BlockReason.DEMOTED, missing_primary, now, advice)
     return state if machine.only_writer is None else Watching()
 
 
-def later_primary_missing(machine: Machine) -> str | None:
+def later_primary_missing(machine: Machine, policy: Policy) -> str | None:
     """Explain why the only writable node cannot be trusted as the primary, or return None.
 
     If another node is already on a later timeline, a newer primary has existed. That primary may be
-    unreachable and still accept writes.
+    unreachable and still accept writes. If the keeper has WAL beyond the node's fork, the node was
+    promoted without commits that its predecessor may have acknowledged.
     """
     name = machine.only_writer
     server = machine.view.server(name)
     if name is None or server is None or machine.memory.timeline:
         return None
+    wal = machine.keeper_seen and machine.keeper_seen.wal
+    if (
+        wal
+        and wal.system_identifier == server.system_identifier
+        and policy.mode is not Mode.OBSERVE
+    ):
+        fork = dict(server.history or ()).get(wal.timeline, Lsn(0))
+        if wal.timeline < server.timeline and wal.end > fork:
+            return f"{name} accepts writes, but may lack WAL that the keeper has, up to {wal.end}"
     for other in machine.view.others(name):
         facts = other.host.facts
         if facts is None or facts.system_identifier != server.system_identifier:
@@ -168,7 +178,7 @@ def watching(
             return state
         case Diagnosis.SPLIT_BRAIN:
             return blocked_by_split_brain(machine, now)
-        case _ if diagnosis not in FINE and machine.promoted_by_others:
+        case _ if diagnosis not in FINE and adoption.needs_no_fence(machine, policy):
             return Starting()
         case Diagnosis.DEMOTED:
             return block(BlockReason.DEMOTED, describe(report.name, diagnosis), now)
@@ -205,17 +215,24 @@ def suspect(
         state = replace(successor, counted=state.counted or bool(state.would))
         if ROW_OF[state.diagnosis].fails_over is not FailsOver.AT_ONCE:
             return state
-    if is_restarting_primary(machine, policy) or not _is_failover_due(state, machine, now, policy):
+    adopts = adoption.is_adoption_due(machine, policy)
+    is_due = adopts or _is_failover_due(state, machine, now, policy)
+    if (
+        is_restarting_primary(machine, policy)
+        or not is_due
+        or adoption.awaits_history(machine, now)
+    ):
         busy_too_long = (
             state.diagnosis is Diagnosis.BUSY and now.monotonic - state.since >= policy.busy_limit_s
         )
         return replace(state, overdue=state.overdue or busy_too_long)
     incident = new_incident(machine, Trigger.AUTOMATIC, state.diagnosis)
-    if mode_of(machine, policy) is not Mode.AUTOMATIC:
+    if mode_of(machine, policy) is not Mode.AUTOMATIC and not adopts:
         if state.would:
             return state
         return replace(state, would=describe_would_begin(incident, machine, now, policy))
-    started = start_failover(incident, machine, now, policy)
+    start = adoption.start_adoption if machine.promoted_by_others else start_failover
+    started = start(incident, machine, now, policy)
     if isinstance(started, Blocked):
         return replace(started, diagnosis=state.diagnosis, diagnosed_at=state.since)
     return started
@@ -236,7 +253,7 @@ def fencing(
 ) -> Fencing | Electing | Promoting | Starting | Reverting | Blocked:
     """Wait for proof that the old primary cannot accept writes. No node is promoted before that."""
     if state.preparation is not Preparation.DONE:
-        if machine.promoted_by_others:
+        if adoption.needs_no_fence(machine, policy):
             return Starting()
         return after_preparation(state, machine, event, policy)
     if state.confirmed is not None:
@@ -268,7 +285,7 @@ def fencing(
         case _ if state.retires is not None and state.retires not in policy.nodes:
             return blocked_by_removed_node(state, machine, now, policy) or state
         case _:
-            return state if not machine.promoted_by_others else Starting()
+            return Starting() if adoption.needs_no_fence(machine, policy) else state
 
 
 def _after_failed_fence(
@@ -289,7 +306,7 @@ def _after_failed_fence(
 
 def electing(
     state: Electing, machine: Machine, event: Event, now: Now, policy: Policy
-) -> Electing | Salvaging | Fencing | Starting | Reverting:
+) -> Electing | Salvaging | Promoting | Fencing | Starting | Reverting:
     """Wait until the standbys are detached, then choose the one that has received the most WAL."""
     interrupted = interruption(state.proof, machine, now, policy)
     if interrupted is not None:
@@ -317,11 +334,14 @@ def electing(
     is_freezing = standbys_to_await(state, machine, policy) or state.awaits_keeper
     if is_freezing or logical_slots.awaits_probe(machine):
         return state
-    if resumed := logical_slots.interrupted_copy(state, machine):
+    adopts = machine.promoted_by_others
+    if not adopts and (resumed := logical_slots.interrupted_copy(state, machine)):
         return resumed
     if predates_freeze(state, machine):
         why = f"{state.proof.node} could have restarted before its standbys were disconnected"
         return fence_again(state.proof.node, machine, policy, why)
+    if adopts:
+        return adoption.after_freezes(state, machine, now, policy)
     election = final_election(machine.incident, machine, policy, state.proof, state.frozen)
     to_retry = more_advanced_standbys(state, election, machine, policy)
     if to_retry:
@@ -343,6 +363,8 @@ def salvaging(
     interrupted = interruption(state.proof, machine, now, policy, lasting=True)
     if interrupted is not None:
         return interrupted
+    if node := adoption.promoted_node(machine):
+        return fence_again(state.proof.node, machine, policy, f"someone has promoted {node}")
     if isinstance(event, Replied) and isinstance(event.effect, effects.SalvageSlots):
         return logical_slots.after_copy(state, event.result, machine, policy)
     if not (isinstance(event, Replied) and isinstance(event.effect, effects.Salvage)):
@@ -384,7 +406,7 @@ def confirming(
 
     Applications are redirected to it only after that.
     """
-    if machine.promoted_by_others:
+    if adoption.needs_no_fence(machine, policy):
         return Starting()
     interrupted = interrupted_by_writable(state.proof, machine, policy, state.attempt + 1)
     if interrupted is not None:
@@ -423,7 +445,7 @@ def reverting(
     state: Reverting, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Reverting | Watching | Starting | Blocked:
     """Undo the failover, then return to normal monitoring or report why the cluster is blocked."""
-    if machine.promoted_by_others:
+    if adoption.needs_no_fence(machine, policy):
         return Starting()
     if not state.restart and state.guard_owed and was_started_under_guard(machine):
         state = replace(state, restart=True, attempt=state.attempt + 1)
@@ -447,7 +469,8 @@ def reverting(
         case _:
             pass
     # If another node may have been promoted, do not start the old primary or remove its guard.
-    barred = bool(machine.unexpected_writers or machine.frozen_elsewhere)
+    rivals = (*machine.unexpected_writers, *machine.unfenced_successors)
+    barred = bool(rivals or machine.frozen_elsewhere)
     down = barred or state.stays_down or _is_lost_again(state, machine)
     if ((state.guard_owed and not down) or pending_thaws(machine)) and state.attempt < REVERTS:
         return state
@@ -511,7 +534,7 @@ def blocked(
     if due:
         state = replace(state, retry_at=in_seconds(now, FAILOVER_BACKOFF.first_s))
     if machine.memory.primary is None:
-        disputed = machine.several_write or later_primary_missing(machine)
+        disputed = machine.several_write or later_primary_missing(machine, policy)
         return Starting() if due and disputed is None else state
     if settling := confirmed_by_keeper(machine, now, policy):
         return settling
@@ -519,7 +542,7 @@ def blocked(
         case Fencing() as again:
             return while_fence_is_pending(state, again, machine, policy, due=due)
         case Confirming() as again:
-            if machine.promoted_by_others:
+            if adoption.needs_no_fence(machine, policy):
                 return Starting()
             interrupted = interrupted_by_writable(again.proof, machine, policy, again.attempt + 1)
             if interrupted is not None:
@@ -545,13 +568,14 @@ def blocked_before_fence(
         return successor
     if successor.diagnosis is not state.diagnosis:
         state = replace(state, diagnosis=successor.diagnosis, diagnosed_at=now.monotonic)
-    if not due:
+    if not (due or adoption.is_news_since(machine, state.since, policy)):
         return state
     is_host_lost = state.diagnosis is Diagnosis.UNCLEAR and not machine.primary_report.host.look.ok
     if is_host_lost and now.monotonic - state.diagnosed_at < _UNCLEAR_FOR_S:
         return replace(state, retry_at=in_seconds(now, FAILOVER_BACKOFF.first_s / 2))
     never_fails_over = ROW_OF[successor.diagnosis].fails_over is FailsOver.NEVER
-    if never_fails_over or mode_of(machine, policy) is not Mode.AUTOMATIC:
+    is_passive = never_fails_over or mode_of(machine, policy) is not Mode.AUTOMATIC
+    if is_passive and not adoption.is_adoption_due(machine, policy):
         return successor
     # Reuse the checks of `suspect`, since the threshold alone is not enough: a crashed primary that
     # was restarted under our guard still answers, as a standby without an upstream.

@@ -16,6 +16,7 @@ from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, FailsOver
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.logical_slots import SlotCopy
 from failoverd.core.facts.values import NodeName
+from failoverd.core.failover.adoption import measurement
 from failoverd.core.failover.dead_man_fence import standbys_counted_on
 from failoverd.core.failover.logical_slots import restarted_for_slots
 from failoverd.core.failover.redirection import close_effects, pause_effects, redirect_effects
@@ -98,12 +99,15 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
         case states.Fencing() as state:
             return fencing_effects(state, machine, policy, disarm)
         case states.Electing() as state:
-            waiting = [
-                n for n in state.standbys if n not in machine.frozen and n not in state.failed
-            ]
+            done = {*machine.frozen, *state.failed, *machine.other_writers}
+            waiting = [node for node in state.standbys if node not in done]
             keeper = effects.FreezeKeeper(state.proof.node, machine.epoch)
             detach = tuple(detach_effect(node, machine) for node in waiting)
-            return (*detach, keeper) if state.awaits_keeper else detach
+            return (
+                *detach,
+                *([keeper] if state.awaits_keeper else []),
+                *measurement(state, machine),
+            )
         case states.Salvaging(slots=SlotCopy(node, slots, end), source=source, attempt=attempt):
             return (effects.SalvageSlots(node, machine.epoch, source, slots, end, attempt),)
         case states.Salvaging() as state:
@@ -199,7 +203,11 @@ def effects_ahead(machine: Machine, policy: Policy) -> tuple[effects.Effect, ...
     awaits_standby = state.diagnosis is Diagnosis.UNCLEAR and facts and not facts.processes
     if ROW_OF[state.diagnosis].fails_over is not FailsOver.AFTER_TWO_LOOKS and not awaits_standby:
         return ()
-    excluded = {*machine.saved, *map(effects.node_of, wanted_effects(machine, policy))}
+    excluded = {
+        *machine.saved,
+        *machine.writers,
+        *map(effects.node_of, wanted_effects(machine, policy)),
+    }
     standbys = (n for n in machine.standbys(policy) if n not in excluded)
     return tuple(effects.ReadSettings(n, machine.next_epoch) for n in standbys)
 
@@ -254,7 +262,7 @@ def reverting_effects(
     is_back = state.attempt > 0 and report.writable and report.began_at > machine.entered_at
     yield from () if state.restart and state.guard_owed and not is_back else redirect
     yield from disarm
-    others = machine.other_writers or machine.frozen_elsewhere
+    others = machine.other_writers or machine.unfenced_successors or machine.frozen_elsewhere
     if state.guard_owed and not (disarm or others or state.stays_down):
         undo = effects.Unfence if state.restart else effects.Unguard
         yield undo(state.primary, machine.epoch)
@@ -280,7 +288,8 @@ def fencing_effects(
     disarm: tuple[effects.DisarmDeadMan, ...],
 ) -> tuple[effects.Effect, ...]:
     """Return the action that fences the primary, and the actions that can run at the same time."""
-    unread = tuple(detach_effect(n, machine) for n in state.standbys if n not in machine.saved)
+    known = {*machine.saved, *machine.other_writers}
+    unread = tuple(detach_effect(node, machine) for node in state.standbys if node not in known)
     if state.confirmed is not None:
         return ()
     if state.preparation is states.Preparation.CHECKPOINT:
@@ -328,5 +337,5 @@ def freezes_beside_fence(state: states.Fencing, machine: Machine) -> tuple[effec
         to_freeze = state.standbys if freezes_all else standbys_counted_on(state, machine)
         restarted = restarted_for_slots(state)
         wanted = [node for node in state.standbys if node in to_freeze or node in restarted]
-    freezable = machine.saved.keys() - machine.frozen.keys()
+    freezable = machine.saved.keys() - {*machine.frozen, *machine.other_writers}
     return tuple(detach_effect(node, machine) for node in wanted if node in freezable)

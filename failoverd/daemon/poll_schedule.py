@@ -181,7 +181,9 @@ class PollSchedule:
             or _may_need_fallback(machine)
         ):
             write_every_s = 0.0
-        write = policy.write_check and is_primary and soon - self._wrote_at >= write_every_s
+        # A test write would be a commit that a node which was promoted by hand lacks.
+        may_write = policy.write_check and is_primary and not _has_rival(machine)
+        write = may_write and soon - self._wrote_at >= write_every_s
         fresh_every_s = self._pace.interval_s(policy.fresh_interval_s, now)
         if not is_primary:  # A new connection costs ten times as much as a query on the open one.
             fresh_every_s = max(fresh_every_s, routine_s)
@@ -207,7 +209,7 @@ class PollSchedule:
             timeout_s=policy.timeout_s,
             commits_may_wait=is_primary
             and bool(policy.synchronous_managed or machine.memory.promise),
-            may_write=policy.write_check and is_primary,
+            may_write=may_write,
             is_stalled=is_stalled_primary,
             tests_disk=tests_disk,
             is_wal_needed=write and bool(machine.jobs.keys() - {primary}),
@@ -328,6 +330,10 @@ def is_calm(state: State) -> bool:
 
 DOWN_HOST_EVERY_S = 2.0
 """How often to probe the host of a server that does not respond, to see whether it has crashed."""
+
+
+def _has_rival(machine: Machine) -> bool:
+    return any(machine.view.report(node).writable for node in machine.unfenced_successors)
 
 
 def _is_working_standby(machine: Machine, name: NodeName) -> bool:

@@ -164,6 +164,7 @@ async def _free_from_archive(witness: Attempt) -> None:
 async def _undetached_witness(arming: Arming, attempt: Attempt) -> str:
     """Describe a witness that could still vouch, or return "" if all are seen to be detached.
 
+    One that someone has promoted counts as detached, because no later timeline extends a lease.
     Raises NoProof if a detached witness lacks the lease's marker.
     """
     context, names = attempt.context, sorted(arming.standbys)
@@ -177,12 +178,11 @@ async def _undetached_witness(arming: Arming, attempt: Attempt) -> str:
     for name, answer in zip(names, answers, strict=True):
         if not answer.ok:
             return f"{name} is not responding"
-        if not answer.row["frozen"]:
+        if not (answer.row["frozen"] or (arming.lease and name in context.memory.promoted_nodes)):
             return f"{name} is not disconnected from the old primary"
     for name, answer in zip(names, answers, strict=True):
-        attempt.runs.add_sql(
-            name, IS_DETACHED, answer.look, f"frozen=True marked={answer.row['marked']}"
-        )
+        result = f"frozen={answer.row['frozen']} marked={answer.row['marked']}"
+        attempt.runs.add_sql(name, IS_DETACHED, answer.look, result)
         if arming.lease and not answer.row["marked"]:
             raise _unusable(f"{name} shows that the dead-man switch had been disarmed")
     return ""

@@ -131,6 +131,10 @@ def _step_after_promotion_by_hand(records: TimedEntries, old: str, new: str) -> 
         )
     if rejoin_of(NodeName(old), records):
         return f"Check that applications have reconnected to {new}."
+    if (loss := last_loss(records)) and loss.nothing:
+        return (
+            f"Do not start {old} by hand. If it does not rejoin, `failoverd status` has the step."
+        )
     return (
         f"{old} may have commits that {new} lacks, and must not start as a primary. Run"
         " `failoverd status` for the way to bring it back."

@@ -134,7 +134,8 @@ def _is_held_down(machine: Machine, node: NodeName) -> bool:
     applies to the primary during a failover, if its host is reachable.
     """
     report = machine.view.report(node)
-    begun = machine.in_procedure and node == machine.memory.primary and report.host.look.ok
+    is_disputed = machine.in_procedure or machine.promoted_by_others
+    begun = is_disputed and node == machine.memory.primary and report.host.look.ok
     # The host of a standby that has just rejoined may not have been probed since.
     is_guarded = report.has_our_guard and (node in machine.jobs or not report.is_standby)
     job = machine.jobs.get(node)

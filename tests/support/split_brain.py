@@ -1,6 +1,7 @@
 """Views of a cluster in which two nodes accept writes."""
 
 from failoverd.core.state.effects import MeasureDivergence
+from failoverd.core.state.events import OperatorAdopts
 from failoverd.core.state.states import Watching
 from tests.support.builders import (
     PAIR,
@@ -20,9 +21,9 @@ def counts(daemon):
 
 
 def isolated(policy=PAIR):
-    """Return a daemon that adopted pg2, promoted externally while pg1 was unreachable."""
+    """Return a daemon that was told to adopt pg2, promoted while pg1 was unreachable."""
     daemon = watching(policy).sees(gone(), cut_off()).sees(gone(), NEW)
-    daemon.sees(gone(), NEW).sees(gone(), NEW)
+    daemon.told(OperatorAdopts("ann", PG2)).sees(gone(), NEW).sees(gone(), NEW)
     assert daemon.machine.memory.primary == PG2
     assert daemon.state == Watching()
     return daemon

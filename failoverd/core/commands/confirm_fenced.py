@@ -197,7 +197,8 @@ def is_unfenced_former_primary(machine: Machine, node: NodeName, policy: Policy)
     """Return whether a node other than the primary may accept writes and is yet to be stopped."""
     job = machine.jobs.get(node)
     is_pending = job is not None and job.job in (Job.OWED_FENCE, Job.SUPERSEDED, Job.OWED_GUARD)
-    is_rival = node in (*unconfirmed_rivals(machine, policy), *machine.frozen_elsewhere)
+    rivals = (*unconfirmed_rivals(machine, policy), *machine.unfenced_successors)
+    is_rival = node in (*rivals, *machine.frozen_elsewhere)
     is_former = node in policy.nodes and node != machine.memory.primary
     is_idle = not machine.in_procedure or isinstance(machine.state, Blocked)
     return (is_pending or is_rival) and is_former and is_idle

@@ -50,11 +50,9 @@ def _unconfirmed_primary(machine: Machine) -> NodeName | None:
 
 
 def _blocks(machine: Machine, node: NodeName) -> bool:
-    """Return whether this node accepts writes while a failover is blocked before any promotion."""
-    is_blocked = isinstance(machine.state, Blocked) and not (
-        machine.promotion_requested or machine.hold
-    )
-    return is_blocked and machine.in_procedure and node in machine.other_writers
+    """Return whether this node accepts writes beside a blocked failover that did not choose it."""
+    is_blocked = isinstance(machine.state, Blocked) and not machine.hold
+    return is_blocked and machine.in_procedure and node in machine.unexpected_writers
 
 
 def _is_stopped_successor(machine: Machine, node: NodeName) -> bool:
@@ -118,7 +116,7 @@ def refuse_fence(machine: Machine, command: events.OperatorFences, policy: Polic
     if _pending_promotion(machine, node) is not None:
         reached = machine.view.report(node).host.look.ok
         return None if reached else f"the host of {node} is unreachable"
-    if machine.in_procedure:
+    if machine.in_procedure and (machine.promotion_requested or not _blocks(machine, node)):
         return IN_PROGRESS
     if node == machine.memory.primary:
         problem = f"{node} is the primary"
@@ -168,8 +166,13 @@ def apply_fence(machine: Machine, command: events.OperatorFences, *_: object) ->
     is_repeated = node in machine.jobs and machine.jobs[node].job is Job.OWED_FENCE
     ends_split_brain = may_write and 0 < machine.split_brain == machine.epoch and not is_repeated
     epoch = machine.epoch if ends_split_brain else machine.next_epoch
-    job = NodeJob(Job.OWED_FENCE, epoch)
-    return replace(machine.with_job(node, job), epoch=epoch), machine.state
+    state = machine.state
+    if _blocks(machine, node):  # Jobs wait for the end of a failover.
+        why = f"{command.by} asked to stop {node}"
+        state = Reverting(machine.primary_report.name, False, None, why)
+    unaccounted = machine.memory.unaccounted_nodes - {node}
+    machine = replace(machine, memory=replace(machine.memory, unaccounted_nodes=unaccounted))
+    return replace(machine.with_job(node, NodeJob(Job.OWED_FENCE, epoch)), epoch=epoch), state
 
 
 def apply_unfence(machine: Machine, command: events.OperatorUnfences, *_: object) -> Applied:
@@ -188,11 +191,12 @@ def apply_adopt(
     node = command.node
     if node == _unconfirmed_primary(machine):
         return machine, _adopt_promoted(machine, command.by, node, now, policy)
-    if _blocks(machine, node):
-        # The old primary must stay down, although its failover ends without a promotion.
-        machine, _ = apply_fence(
-            machine, events.OperatorFences(command.by, machine.primary_report.name)
-        )
+    # The old primary must stay down, although its failover ends without a promotion.
+    owed = (n for n, job in machine.jobs.items() if job.job is Job.OWED_UNGUARD)
+    if replaced := sorted({*owed, *machine.promotion_requested} - {node}):
+        epoch = machine.next_epoch
+        fences = dict.fromkeys(replaced, NodeJob(Job.OWED_FENCE, epoch))
+        machine = replace(machine, jobs={**machine.jobs, **fences}, epoch=epoch)
     if restore.is_choice_of_history(machine, node):
         machine = restore.adopt_history(machine, node, now, policy)
         return replace(machine, paused_by=None, paused_until=None), Watching()

@@ -278,6 +278,10 @@ class Memory:
 
     They are not promoted, repointed or rejoined automatically, and can rejoin only by a full copy.
     """
+    promoted_nodes: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
+    """The nodes that someone else has promoted, until they are adopted, fenced or standbys."""
+    unaccounted_nodes: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
+    """The nodes that may hold commits which the primary lacks, and whose loss nobody accepted."""
     restore: Restore | None = stored(None, added=True)
     history: TimelineHistory | None = stored(None, added=True, lazy=True)
     """The history of `timeline`, if it has been read."""

@@ -55,8 +55,12 @@ class Divergence:
     """The time of the last diverged commit as pg_waldump prints it, or "" if there is none."""
 
     @property
+    def is_final(self) -> bool:
+        return self.complete and not self.running
+
+    @property
     def sentence(self) -> str:
-        at_least = "" if self.complete and not self.running else "at least "
+        at_least = "" if self.is_final else "at least "
         running = ", and its processes have not exited" if self.running else ""
         if self.complete and not self.commits and not self.wal_bytes:
             has = "so far has" if self.running else "has"

@@ -173,6 +173,8 @@ def why_unseen(machine: Machine, nodes: Sequence[NodeName]) -> str:
 def was_promoted(machine: Machine, node: NodeName) -> bool:
     """Return whether a node was on a later timeline than the primary when it was last seen."""
     last, record = machine.view.report(node).last_server, machine.primary_record
+    if node in machine.memory.promoted_nodes:
+        return True
     if last is not None:
         return last.timeline > machine.memory.timeline
     return record is not None and record.node == node and record.timeline > machine.memory.timeline

@@ -2,7 +2,7 @@
 
 A fence proof is the evidence that a node no longer accepts writes. It is valid for one node, one
 failover (identified by its epoch) and 30 s. It becomes invalid as soon as the old primary is seen
-accepting writes. If another node was promoted outside this failover, the incident is over.
+accepting writes. If another daemon has completed a failover, the incident is over.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from failoverd.core.facts.dead_man import Phase
 from failoverd.core.facts.evidence import PROOF_LIFETIME_S, FenceProof, ProofKind, WalEnd, WalLoss
 from failoverd.core.facts.loss_statement import NOT_KNOWN
 from failoverd.core.facts.values import Instant, Lsn, NodeName, Now
+from failoverd.core.failover.adoption import needs_no_fence, promoted_node, why_not_to_adopt
 from failoverd.core.failover.crash_restart_safety import down_cause, why_not_restart
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.eligibility import eligible_position
@@ -152,11 +153,12 @@ def interruption(
     is fenced has expired. With `lasting=True`, expired evidence is ignored. That is meant for a
     long but harmless step, such as copying WAL.
     """
-    if machine.promoted_by_others:
+    if needs_no_fence(machine, policy):
         return Starting()
-    writers = machine.unexpected_writers
-    if writers:
-        why = f"{they(writers, 'accepts', 'accept')} writes, and there must not be two primaries"
+    rivals = sorted({*machine.unexpected_writers, *machine.unfenced_successors})
+    if rivals and rivals != [promoted_node(machine)]:
+        verb = they(rivals, "accepts", "accept") if machine.writers else f"{rivals[0]} may accept"
+        why = f"{verb} writes, and there must not be two primaries"
         return go_back(proof, BlockReason.NO_CANDIDATE, why, machine)
     if is_expired(proof, now) and not lasting:
         return fence_after_expiry(proof, machine, policy)
@@ -196,7 +198,7 @@ def standbys_to_await(state: Electing, machine: Machine, policy: Policy) -> froz
     One in another site cannot if a local standby would win with all of the stopped primary's WAL,
     and both have the same. Its detachment goes on, and is followed by its repointing.
     """
-    pending = frozenset(state.standbys).difference(state.frozen, state.failed)
+    pending = frozenset(state.standbys).difference(state.frozen, state.failed, machine.writers)
     proof, site = state.proof, policy.site_of(state.proof.node)
     if proof.kind is not ProofKind.STOPPED or proof.wal_end is None or not pending:
         return pending
@@ -299,10 +301,12 @@ def may_fence_again(incident: Incident, machine: Machine, policy: Policy) -> boo
     The primary must still appear to have failed. If it may be alive, it is fenced only when a
     standby could take over, or when failoverd has already written a standby.signal there.
     """
-    if machine.unexpected_writers:
-        return False
     diagnosis = diagnose(machine.view, machine.memory, policy)
     guarded = machine.primary_report.held_by_our_guard
+    if node := promoted_node(machine):
+        return (guarded or diagnosis in GONE) and not why_not_to_adopt(machine, node, policy)
+    if machine.unexpected_writers or machine.unfenced_successors:
+        return False
     if diagnosis in SEEN_DEAD or (diagnosis is Diagnosis.UNCLEAR and guarded):
         return True
     has_failed = diagnosis in {incident.diagnosis, Diagnosis.STALLED, *GONE}
@@ -378,7 +382,7 @@ def resume_incident(
     incident: Incident, primary: NodeName, machine: Machine, now: Now, policy: Policy
 ) -> Starting | Fencing | Reverting | Blocked:
     """Resume a failover after a daemon restart: fence again, or undo it if it is not needed."""
-    if machine.promoted_by_others:
+    if needs_no_fence(machine, policy):
         return Starting()
     diagnosis = diagnose(machine.view, machine.memory, policy)
     ended = ended_by_others(incident, primary, machine, diagnosis, policy)
@@ -443,7 +447,7 @@ def while_fence_is_pending(
     The fence is retried when its backoff has passed, or a node that it lacked is back. The failover
     ends instead if a newer probe shows that it is no longer needed.
     """
-    if machine.promoted_by_others:
+    if needs_no_fence(machine, policy):
         return Starting()
     if machine.primary_report.began_at < state.since:
         return state
@@ -460,6 +464,8 @@ def while_fence_is_pending(
         # Skip the backoff if the old primary is writable while a promotion is pending.
         due = due or machine.memory.primary in machine.writers
         return fencing if due and not machine.unexpected_writers else state
+    if machine.unfenced_successors and not machine.writers:
+        return end_incident(fencing.primary, diagnosis)
     if machine.stopped_successor:
         return Starting()
     if machine.paused_by is not None:

@@ -50,7 +50,8 @@ def _usable(wal: KeptWal | None, machine: Machine) -> KeptWal | None:
 
 def successor_wal(machine: Machine) -> KeptWal | None:
     """Return the keeper's WAL if it has followed the promoted standby since it was frozen."""
-    frozen, wal = machine.keeper_frozen, machine.keeper_seen and machine.keeper_seen.wal
+    frozen, report = machine.keeper_frozen, machine.keeper_seen
+    wal = None if report is None else report.wal
     if frozen is None or wal is None or wal.system_identifier != machine.memory.system_identifier:
         return None
     is_later = wal.timeline > max(frozen.timeline, machine.memory.timeline)

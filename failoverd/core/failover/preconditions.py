@@ -120,6 +120,8 @@ def why_nobody_is_promoted(machine: Machine) -> tuple[str, str] | None:
         timeline, node = successor
         why = f"{node} became the primary on timeline {timeline}, which the journal does not record"
         return why, f"failoverd adopt {node}"
+    if promoted := machine.unfenced_successors:
+        return f"someone has promoted {promoted[0]}, which is not fenced", ""
     frozen = machine.frozen_elsewhere
     if frozen:
         subject = they(frozen, "was", "were")

@@ -15,6 +15,7 @@ from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.diagnosis.memory import Memory, without_process_fields
 from failoverd.core.diagnosis.restored_primary import forks_after_adopting
 from failoverd.core.diagnosis.standby_history import forks_after_promotion
+from failoverd.core.diagnosis.streaming import streams_on
 from failoverd.core.facts.cluster import Slot
 from failoverd.core.facts.evidence import ProofKind, WalLoss
 from failoverd.core.facts.maintenance import shutdown_maintenance
@@ -39,6 +40,7 @@ def after_promotion(
     """
     old, primary = machine.memory.primary, state.primary
     trigger = "" if machine.incident is None else machine.incident.trigger
+    is_adopted = machine.incident is not None and machine.incident.adopted == primary
     is_shutdown = machine.incident is not None and machine.incident.is_host_shutdown
     maintenance = machine.memory.maintenance
     jobs = {n: j for n, j in machine.jobs.items() if n != primary}
@@ -85,6 +87,7 @@ def after_promotion(
         inventory=machine.memory.inventory.without(UnreplicatedKind.LOGICAL_SLOT),
         seen_healthy=True,
     )
+    is_planned = trigger == "switchover" or is_adopted
     recent = tuple(at for at in machine.failovers if at > now.wall - 86400)
     return replace(
         machine,
@@ -94,9 +97,9 @@ def after_promotion(
         # Try every target immediately, regardless of earlier failures.
         targets={n: replace(restart_job(job), is_owed=True) for n, job in machine.targets.items()},
         synchronous=None,
-        # A planned switchover loses no data, so it does not start the cooldown.
-        last_confirmed=machine.last_confirmed if trigger == "switchover" else now.wall,
-        failovers=(*recent, now.wall) if trigger == "automatic" else recent,
+        # Neither a switchover nor a promotion by hand starts the cooldown.
+        last_confirmed=machine.last_confirmed if is_planned else now.wall,
+        failovers=(*recent, now.wall) if trigger == "automatic" and not is_adopted else recent,
         stall_failover_at=now.wall if _is_for_stall(machine) else machine.stall_failover_at,
     )
 
@@ -185,6 +188,17 @@ def after_foreign_promotion(machine: Machine) -> Machine:
     return replace(machine, memory=memory, jobs=jobs)
 
 
+def adopt_unverified(machine: Machine, name: NodeName) -> Machine:
+    """Make the only writable node the primary, without knowing what its promotion has lost."""
+    machine = adopt_primary(machine, name, Instant(0.0))
+    memory = machine.memory
+    if memory.timeline <= 1:
+        return machine
+    others = (r.name for r in machine.view.others(name) if not streams_on(r.server, memory))
+    unaccounted = memory.unaccounted_nodes.union(others)
+    return replace(machine, memory=replace(memory, unaccounted_nodes=unaccounted))
+
+
 def adopt_primary(machine: Machine, name: NodeName, since: Instant) -> Machine:
     """Make this node the primary on its current timeline, overriding what was known before."""
     server, previous = machine.view.server(name), machine.memory
@@ -217,6 +231,7 @@ def with_primary(machine: Machine, name: NodeName, timeline: Timeline, since: In
         timeline=timeline,
         history=None,
         restore=None,
+        promoted_nodes=frozenset(),
         seen_healthy=False,
         forked=forks_after_adopting(previous, name, machine.view.nodes),
         promise=None,

@@ -10,9 +10,9 @@ from failoverd.core.diagnosis.restores import has_rebooted, may_disk_lack_commit
 from failoverd.core.facts.evidence import ProofKind, WalLoss
 from failoverd.core.facts.logical_slots import SlotCopy
 from failoverd.core.facts.loss_statement import as_unverified
-from failoverd.core.facts.values import Instant, Now
+from failoverd.core.facts.values import Now
 from failoverd.core.failover.primary_change import (
-    adopt_primary,
+    adopt_unverified,
     after_foreign_promotion,
     after_promotion,
     why_down,
@@ -84,7 +84,11 @@ def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> 
                 targets=after_closing(machine.targets) if closes else machine.targets,
             )
         case Electing() if not isinstance(previous, Electing):
-            return replace(machine, keeper_frozen=None)
+            # The old primary may have written since its WAL was last measured.
+            measured = {
+                n: count for n, count in machine.divergences.items() if n != state.proof.node
+            }
+            return replace(machine, keeper_frozen=None, divergences=measured)
         case Salvaging(slots=SlotCopy(node=node) as copy) if machine.incident is not None:
             # The copies are unsafe until this standby has been promoted with them.
             unsafe = (*machine.unsafe_slots.get(node, ()), *copy.slots)
@@ -98,6 +102,8 @@ def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> 
             if asking.loss.departure:  # If it becomes the primary, the other nodes have forked.
                 forked = {candidate: asking.loss.departure, **machine.memory.forked}
                 machine = replace(machine, memory=replace(machine.memory, forked=forked))
+            if machine.incident is not None and candidate in machine.memory.promoted_nodes:
+                machine = replace(machine, incident=replace(machine.incident, adopted=candidate))
             machine = replace(
                 machine,
                 promotion_requested=machine.promotion_requested | {candidate},
@@ -118,7 +124,7 @@ def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> 
             return incident_over(after_foreign_promotion(machine))
         case Watching() if machine.memory.primary is None:
             writer = machine.only_writer
-            adopted = machine if writer is None else adopt_primary(machine, writer, Instant(0.0))
+            adopted = machine if writer is None else adopt_unverified(machine, writer)
             return with_hosts_epoch(adopted)
         case Watching() | Paused() if isinstance(previous, Starting):
             return with_hosts_epoch(incident_over(_explain_stopped_candidates(machine)))

@@ -156,6 +156,9 @@ def _fenced_node_result(survey: Survey, node: NodeName) -> Check:
         )
     automatic = survey.policy.rejoin is RejoinChoice.AUTO and survey.policy.can_rejoin
     automatic = automatic and node not in survey.memory.forked
+    automatic = automatic and (
+        node in survey.retried or node not in survey.memory.unaccounted_nodes
+    )
     when = "automatically" if automatic else "when you request it"
     once = "" if survey.view.report(node).host.look.ok else "once its host is back; "
     why = "; this command only skips the wait" if automatic else ""

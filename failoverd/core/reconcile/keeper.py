@@ -43,8 +43,6 @@ def keeper_order(machine: Machine) -> KeeperOrder | None:
             keep_from = kept_across(machine, machine.requested_position)
         case _ if machine.hold is not None and machine.hold.detaches:
             return None
-        case _ if machine.promoted_by_others:
-            node, timeline = machine.only_writer, Timeline(timeline + 1)
         case Starting() if machine.writers != [node]:
             return None  # The journal may be outdated.
         case _:

@@ -69,14 +69,12 @@ def _is_withheld(machine: Machine, node: NodeName) -> bool:
 
 
 def _confirmed_primary(machine: Machine) -> tuple[NodeName, Timeline] | None:
-    """Return the node that should have the record and its timeline, if it is seen to be writable.
-
-    During a pause an operator may promote any node, so the only writable one counts.
-    """
+    """Return the node that should have the record and its timeline, if it is seen writable."""
     primary = machine.memory.primary
     if machine.is_redirecting and primary is not None:
         return primary, machine.memory.timeline
-    node = machine.only_writer if machine.paused_by is not None else primary
+    is_disputed = machine.paused_by is not None and machine.only_writer != primary
+    node = None if is_disputed else primary
     server = machine.view.server(node)
     if node is None or server is None or node not in machine.writers:
         return None

@@ -22,6 +22,7 @@ from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.values import NodeName, Now, Timeline, in_seconds
 from failoverd.core.failover.sync_setting import is_strict
 from failoverd.core.policy import Policy, RejoinChoice
+from failoverd.core.reconcile.foreign_commits import may_hold_unaccounted_commits
 from failoverd.core.state import effects
 from failoverd.core.state.jobs import TRIES, Job, NodeJob, earlier_job
 from failoverd.core.state.machine import Machine, is_calm
@@ -59,6 +60,7 @@ def rejoins_by_itself(machine: Machine, node: NodeName, policy: Policy) -> bool:
         machine.memory.may_have_lost_commits(node)
         or other_cluster_at(machine.memory, report) is not None
         or is_held_back(job)
+        or may_hold_unaccounted_commits(machine, node)
     )
     return (
         (policy.rejoin is RejoinChoice.AUTO or _rejoins_at_boot(job, machine))

@@ -1,8 +1,9 @@
 """Handle a split brain: find the stale primary, fence it, and measure the WAL that only it has.
 
 failoverd automatically fences only a node that the journal records as fenced, replaced or restored,
-never a node merely because its timeline number is lower. The stale node's divergent WAL is measured
-in every mode, since reading it changes nothing.
+or that someone has promoted beside a primary which goes on committing. It never fences a node
+merely because its timeline number is lower. The stale node's divergent WAL is measured in every
+mode, since reading it changes nothing.
 """
 
 from __future__ import annotations
@@ -13,8 +14,10 @@ from dataclasses import replace
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.diagnosis.streaming import streams_on
 from failoverd.core.facts.cluster import ControlState, HostFacts
+from failoverd.core.facts.commits import SLOW_COMMIT_S
 from failoverd.core.facts.divergence import DivergenceCount
 from failoverd.core.facts.values import Epoch, NodeName, Timeline
+from failoverd.core.failover.adoption import is_promoted_by_daemon
 from failoverd.core.policy import Mode, OnSplitBrain, Policy
 from failoverd.core.state.effects import MeasureDivergence
 from failoverd.core.state.jobs import RECORDED, Job, NodeJob
@@ -159,6 +162,10 @@ def _fence_replaced_nodes(machine: Machine, policy: Policy) -> Machine:
     writers = machine.writers
     if machine.memory.primary not in writers:
         return machine
+    why = f"was promoted by hand, and lacks what {machine.memory.primary} has committed since"
+    if overtaken := {n: why for n in machine.unfenced_successors if _is_overtaken(machine, n)}:
+        forked = {**overtaken, **machine.memory.forked}
+        machine = replace(machine, memory=replace(machine.memory, forked=forked))
     is_allowed = policy.on_split_brain is OnSplitBrain.FENCE
     fences = {
         n: NodeJob(Job.OWED_FENCE, machine.epoch)
@@ -166,6 +173,21 @@ def _fence_replaced_nodes(machine: Machine, policy: Policy) -> Machine:
         if (is_allowed and _is_still_replaced(machine, n)) or _is_restored(machine, n)
     }
     return replace(machine, jobs={**machine.jobs, **fences}) if fences else machine
+
+
+def _is_overtaken(machine: Machine, node: NodeName) -> bool:
+    """Return whether the primary has committed since someone promoted this node (rule 37).
+
+    A commit that still waits for a receiver does not count, and neither does our own test write.
+    """
+    primary, promoted_by = machine.primary_report, machine.memory.writable_since.get(node)
+    activity = None if primary.server is None else primary.server.activity
+    if activity is None or promoted_by is None or activity.since < promoted_by:
+        return False
+    if machine.paused_by is not None or machine.memory.restore is not None:
+        return False
+    own_commits = primary.write.ended_at > activity.since - SLOW_COMMIT_S
+    return activity.commits > own_commits and not is_promoted_by_daemon(machine, node)
 
 
 def _is_restored(machine: Machine, node: NodeName) -> bool:

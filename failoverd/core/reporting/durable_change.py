@@ -58,6 +58,8 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "lacking_data": "which standbys lack table data",
     "inventory": "which data is not replicated",
     "forked": "which nodes have WAL that conflicts with the primary's",
+    "promoted_nodes": "which nodes someone else has promoted",
+    "unaccounted_nodes": "which nodes may have commits that the primary lacks",
     "restore": "what was known before the primary's history changed",
     "history": "the primary's timeline history",
     "promise": "the synchronous replication guarantee",

@@ -14,6 +14,7 @@ from failoverd.core.facts.dead_man import Phase
 from failoverd.core.facts.safeguards import Safeguard
 from failoverd.core.facts.sync_guarantee import Requirement, parse_setting
 from failoverd.core.facts.values import NodeName, Now
+from failoverd.core.failover.adoption import is_adoption_due
 from failoverd.core.failover.sync_setting import has_fallen_back
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.dead_man_status import is_being_armed, why_not_armed
@@ -22,7 +23,7 @@ from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.reporting.restore import pending_reattachment, pending_responder
 from failoverd.core.reporting.synchronous import command_by_hand
 from failoverd.core.state.machine import Machine, mode_of
-from failoverd.core.state.states import Paused, Starting, Suspect, Watching
+from failoverd.core.state.states import Blocked, Paused, Starting, Suspect, Watching
 from failoverd.text import listed
 
 
@@ -52,6 +53,8 @@ def pending_resume(machine: Machine, now: Now, policy: Policy) -> Iterator[str]:
     """Yield what is not restored after a pause or a maintenance, unless the primary has failed."""
     if isinstance(machine.state, Starting) and len(machine.writers) == 1:
         yield f"{machine.writers[0]} is not confirmed as the primary yet"
+    elif is_adoption_due(machine, policy) and not isinstance(machine.state, Blocked):
+        yield f"{machine.only_writer} is not confirmed as the primary yet"
     is_watching = isinstance(machine.state, (Watching, Suspect)) and machine.looked_at
     if not is_watching or mode_of(machine, policy) is Mode.OBSERVE:
         return

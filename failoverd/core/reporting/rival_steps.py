@@ -4,8 +4,15 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from failoverd.core.diagnosis.diagnosis import GONE
 from failoverd.core.facts.cluster import ControlState, GateState, Guard, Look, Outcome
 from failoverd.core.facts.values import NodeName
+from failoverd.core.failover.adoption import (
+    awaits_history,
+    is_adoption_due,
+    needs_no_fence,
+    why_not_to_adopt,
+)
 from failoverd.core.failover.crash_restart_safety import (
     down_facts,
     has_primary_role,
@@ -14,6 +21,7 @@ from failoverd.core.failover.crash_restart_safety import (
     why_not_restart,
 )
 from failoverd.core.failover.failed_promotion import has_new_timeline
+from failoverd.core.policy import Mode
 from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.step_plan import PATIENCE_S, RELOAD, StepPlan
@@ -21,7 +29,7 @@ from failoverd.core.reporting.survivor_steps import repair_login, repair_ssh, su
 from failoverd.core.reporting.takeover_steps import can_fence, confirm_off, site_takeover
 from failoverd.core.state import events
 from failoverd.core.state.jobs import RECORDED, Job, NodeJob
-from failoverd.core.state.machine import Machine
+from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, BlockReason, Confirming
 from failoverd.text import shell_word
 
@@ -38,7 +46,9 @@ def end_split_brain(plan: StepPlan) -> StepPlan:
         plan = plan.run(obstacle, f"Keep {keep} as the primary.", adopt)
     for node in machine.writers:
         if node != keep and plan.accepts(events.OperatorFences("", node)):
-            plan = _fenced(plan, obstacle, node)
+            is_choice = machine.unfenced_successors == [node] and keep == machine.memory.primary
+            instead = _instead_of_stopping(plan, node) if is_choice else ""
+            plan = _fenced(plan, obstacle, node, instead)
     return plan
 
 
@@ -66,10 +76,10 @@ def without_silent_successors(plan: StepPlan) -> StepPlan:
     return plan
 
 
-def _fenced(plan: StepPlan, obstacle: str, node: NodeName) -> StepPlan:
+def _fenced(plan: StepPlan, obstacle: str, node: NodeName, instead: str = "") -> StepPlan:
     risk = f"This gives up the commits that only {node} has, which `failoverd report` counts."
     report = plan.machine.view.report(node)
-    plan = plan.run(obstacle, f"Stop {node}.", events.OperatorFences("", node), risk)
+    plan = plan.run(obstacle, f"Stop {node}.", events.OperatorFences("", node), risk, instead)
     facts = report.host.facts and replace(report.host.facts, processes=(), guard=Guard.OURS)
     refused = Look(Outcome.REFUSED, report.began_at, report.began_at)
     host = replace(report.host, facts=facts)
@@ -85,22 +95,102 @@ def without_other_writers(plan: StepPlan, acting: StepPlan) -> Settled:
     obstacle = f"{node} accepts writes, but is not known as the primary"
     primary = machine.memory.primary
     is_first = primary is None and machine.only_writer and not isinstance(machine.state, Blocked)
-    if machine.paused_by is None and (machine.promoted_by_others or is_first):
+    if machine.paused_by is None and is_first:
         return plan, True
+    if primary and _is_adopted_by_itself(plan, node):
+        return (acting if machine.paused_by is not None else plan), True
     is_replaced = primary and node in machine.jobs and machine.jobs[node].job in RECORDED
-    if is_replaced and not machine.promoted_by_others:
+    if is_replaced and (machine.jobs[node].job is Job.OWED_FENCE or not machine.promoted_by_others):
         if acting.accepts(events.OperatorFences("", node)):
             return _fenced(acting, obstacle, node), False
         return acting.keep_off(obstacle, node), False
     if primary and (repair := _role_revealed(plan, primary)):
         return repair, True
-    for rival in [primary] if primary else sorted(plan.policy.nodes):
+    adopt, can_stop = (
+        events.OperatorAdopts("", node),
+        acting.accepts(events.OperatorFences("", node)),
+    )
+    if primary and can_stop and machine.promoted_by_others and _can_serve_again(plan):
+        obstacle = f"someone has promoted {node}, which may lack commits of {primary}"
+        return _fenced(acting, obstacle, node, _instead_of_stopping(plan, node)), False
+    rivals = (
+        [primary, *sorted(machine.promotion_requested)] if primary else sorted(plan.policy.nodes)
+    )
+    for rival in rivals:
         if not survives(machine, rival):
             plan = plan.keep_off(obstacle, rival)
-    risk = f"This gives up the commits that {node} lacks."
-    return plan.run(
-        obstacle, f"Keep {node} as the primary.", events.OperatorAdopts("", node), risk
-    ), True
+    instead = _instead_of_adopting(node) if primary and can_stop else ""
+    summary, risk = f"Keep {node} as the primary.", f"This gives up {_lacking(machine, node)}."
+    return plan.run(obstacle, summary, adopt, risk, instead), True
+
+
+def _is_adopted_by_itself(plan: StepPlan, node: NodeName) -> bool:
+    """Return whether failoverd is about to adopt the node, or will try that after a pause."""
+    machine, policy = plan.machine, plan.policy
+    if needs_no_fence(machine, policy):
+        return machine.paused_by is None
+    if not machine.promoted_by_others or isinstance(machine.state, Blocked) or machine.is_held:
+        return False
+    is_automatic = mode_of(machine, policy) is Mode.AUTOMATIC and machine.diagnosis in GONE
+    # The fence of a lost host may fail, so a pause is not ended for it.
+    is_due = (is_automatic and machine.paused_by is None) or is_adoption_due(machine, policy)
+    is_unread = awaits_history(machine, plan.now)
+    return is_due and (is_unread or not why_not_to_adopt(machine, node, policy))
+
+
+def _can_serve_again(plan: StepPlan) -> bool:
+    """Return whether the primary is down with its data, and was not made a standby."""
+    facts = down_facts(plan.machine, plan.primary)
+    is_guarded = plan.machine.primary_report.held_by_our_guard
+    return is_guarded or (facts is not None and facts.guard is Guard.NONE)
+
+
+def _lacking(machine: Machine, node: NodeName) -> str:
+    """Name the commits that an adoption of the node would give up, with their number if known."""
+    primary = machine.memory.primary
+    divergence = machine.divergence_of(primary, node)
+    if divergence is None or not divergence.commits:
+        return f"the commits that {node} lacks"
+    at_least = "" if divergence.is_final else "at least "
+    noun = "commit" if divergence.commits == 1 else "commits"
+    return f"{at_least}{divergence.commits} {noun} that only {primary} has"
+
+
+def _instead_of_stopping(plan: StepPlan, node: NodeName) -> str:
+    """Return the other choice of a history with its loss, if the node could be adopted."""
+    machine, primary = plan.machine, plan.machine.memory.primary
+    if not (primary and plan.accepts(events.OperatorAdopts("", node))):
+        return ""
+    fence = f" && failoverd fence {shell_word(primary)}" if primary in machine.writers else ""
+    command = f"failoverd adopt {shell_word(node)}{fence}"
+    return f"To keep {node} instead, and give up {_lacking(machine, node)}: {command}"
+
+
+def _instead_of_adopting(node: NodeName) -> str:
+    return (
+        f"To give up the commits that only {node} has instead: failoverd fence {shell_word(node)}"
+    )
+
+
+def without_unfenced_successors(plan: StepPlan) -> StepPlan:
+    """Rule out each node that someone has promoted, and that accepts no writes now.
+
+    If it is the only one that could serve, `without_pending_promotion` keeps it instead.
+    """
+    machine = plan.machine
+    successor = machine.stopped_successor
+    for node in machine.unfenced_successors:
+        obstacle = f"someone has promoted {node}, which is not fenced"
+        is_needed = successor and successor[1] == node and not _can_serve_again(plan)
+        if node in machine.writers or is_needed:
+            continue
+        if machine.view.report(node).host.look.ok and plan.accepts(events.OperatorFences("", node)):
+            plan = _fenced(plan, obstacle, node, _instead_of_stopping(plan, node))
+        else:
+            plan = confirm_off(
+                plan, obstacle, node, f"This gives up the commits that only {node} has."
+            )
+    return plan
 
 
 def _role_revealed(plan: StepPlan, node: NodeName) -> StepPlan | None:
@@ -144,7 +234,9 @@ def without_pending_promotion(plan: StepPlan) -> Settled:
         node = successor[1]
         obstacle = f"{node} became the primary, which the journal does not record"
         adopt = events.OperatorAdopts("", node)
-        plan = plan.run(obstacle, f"Keep {node} as the primary.", adopt)
+        is_by_hand = node in machine.unfenced_successors
+        risk = f"This gives up {_lacking(machine, node)}." if is_by_hand else ""
+        plan = plan.run(obstacle, f"Keep {node} as the primary.", adopt, risk)
         # An adoption discards the probes, and the next ones will show the same.
         plan = replace(plan, machine=replace(plan.machine, view=machine.view))
         plan, old = plan.expecting(machine.view.report(node)), machine.primary_report.name

@@ -57,7 +57,9 @@ def state_change_message(before: Machine, after: Machine, election: Election | N
             is_lossless = stated.nothing and not stated.synchronous_only
             loss = "No data is lost" if is_lossless else capital(stated.sentence)
             loss = qualified(loss, left_behind(after))
-            return Message(f"Promoting {state.candidate}.", f"{loss}.")
+            is_adopted = after.incident is not None and after.incident.adopted == state.candidate
+            action = "Adopting" if is_adopted else "Promoting"
+            return Message(f"{action} {state.candidate}.", f"{loss}.")
         case states.Confirming() as state:
             return Message(f"Checking that {state.candidate} accepts writes.")
         case states.Settling() as state:
@@ -67,7 +69,7 @@ def state_change_message(before: Machine, after: Machine, election: Election | N
             redirects = Message(f"Redirecting applications to {state.primary}.")
             return redirects if after.targets else taken_over
         case states.Reverting() as state:
-            return _reverting_message(state)
+            return _reverting_message(state, after)
         case states.Paused(by=by):
             # If this step requested the pause, the same line has already named the operator.
             paused = "Paused" if before.paused_by is None else f"Paused by {by}"
@@ -272,7 +274,7 @@ def _reverted_message(state: states.Reverting, after: Machine) -> Message:
 
 def _electing_text(before: Machine, state: states.Electing) -> str:
     """Describe the stage in which standbys are detached so that their positions can be compared."""
-    waits_for = sorted({*state.standbys} - {*state.frozen} - {*state.failed})
+    waits_for = sorted({*state.standbys} - {*state.frozen, *state.failed, *before.other_writers})
     if not isinstance(before.state, states.Electing) or before.state is state:
         reading = f"Reading the WAL position of {listed(waits_for)}."
         return reading if waits_for else "Comparing the standbys."
@@ -281,7 +283,9 @@ def _electing_text(before: Machine, state: states.Electing) -> str:
     return f"Reading the WAL position of {listed(waits_for)} again, because it had the most WAL."
 
 
-def _reverting_message(state: states.Reverting) -> Message:
+def _reverting_message(state: states.Reverting, machine: Machine) -> Message:
+    if machine.unfenced_successors:
+        return Message(f"Undoing the failover: {as_sentence(state.why)}")
     if state.has_successor:
         return Message(
             f"{state.primary} stays stopped, because another node was promoted outside this daemon"

@@ -114,10 +114,16 @@ def build_entry(step: StepFacts, kind: EntryKind, changes: Sequence[Change]) -> 
         entry = replace(entry, answer=ADOPTED, target=new, old_primary=old)
         if new == old and after.memory.restore and after.memory.restore.was_announced:
             entry = replace(entry, is_announced_restore=True)
+    elif before.incident and before.incident.adopted == new and _ends_redirect(before, after):
+        entry = replace(entry, answer=ADOPTED, target=before.incident.adopted or "")
     entry = _with_outage(entry, before, after, policy)
     if was_restarted_while_away(before, after) and not entry.adopted:
         return _with_unseen_outage(entry, before, after)
     return replace(entry, down_s_ago=0.0) if _was_restarted_unseen(before, after) else entry
+
+
+def _ends_redirect(before: Machine, after: Machine) -> bool:
+    return before.is_redirecting and not after.is_redirecting
 
 
 def _was_restarted_unseen(before: Machine, after: Machine) -> bool:

@@ -48,6 +48,7 @@ from failoverd.core.reporting.rival_steps import (
     without_pending_promotion,
     without_rivals_of_candidate,
     without_silent_successors,
+    without_unfenced_successors,
 )
 from failoverd.core.reporting.step_plan import StepPlan
 from failoverd.core.reporting.survivor_steps import (
@@ -244,7 +245,7 @@ def _while_down(plan: StepPlan) -> StepPlan:
     is_held = plan.machine.is_held and not machine.promotion_requested
     if is_held and (is_up or (is_upgraded and is_displaced(machine))):
         return _during_hold(plan)
-    plan, is_settled = without_pending_promotion(_acting(plan))
+    plan, is_settled = without_pending_promotion(without_unfenced_successors(_acting(plan)))
     if is_settled:
         return plan
     is_up = survives(plan.machine, plan.primary)

@@ -328,6 +328,12 @@ class Machine:
         return server is not None and server.timeline > self.memory.timeline
 
     @property
+    def unfenced_successors(self) -> list[NodeName]:
+        """Return the nodes that someone else has promoted, even if they are silent by now."""
+        promoted = self.memory.promoted_nodes - {self.memory.primary, *self.promotion_requested}
+        return sorted(node for node in promoted if not self.kept_out(node))
+
+    @property
     def on_later_timeline(self) -> list[NodeName]:
         """Return the standbys that are on a later timeline than the known primary.
 
@@ -396,6 +402,12 @@ class Machine:
             for node, count in self.divergences.items()
             if node in self.jobs and count.divergence and count.divergence.wal_bytes
         }
+
+    def divergence_of(self, node: NodeName | None, against: NodeName | None) -> Divergence | None:
+        """Return the latest measurement of the WAL that one node has and the other lacks."""
+        count = None if node is None else self.divergences.get(node)
+        divergence = None if count is None else count.divergence
+        return divergence if divergence is not None and divergence.against == against else None
 
     @property
     def other_managers_text(self) -> str:

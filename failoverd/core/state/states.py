@@ -78,6 +78,8 @@ class Incident:
     """Whether the primary is killed even if it responds, without relying on its disk (rule 36)."""
     unfit: Mapping[NodeName, str] = stored(factory=dict[NodeName, str], added=True)
     """The standbys that had the stalled primary's trouble too, each with the reason."""
+    adopted: NodeName | None = stored(None, added=True)
+    """The candidate, if someone else had promoted it."""
 
     @property
     def is_automatic(self) -> bool:

@@ -166,9 +166,7 @@ def _promotion_during_pause(machine: Machine) -> Problem:
         sentence, hint = f"{listed(writers)} accept writes.", "`failoverd check` shows the fix."
         return Problem(Kind.PRIMARY, Level.CRITICAL, sentence, needs_operator=True, hint=hint)
     sentence = f"{writers[0]} was promoted and accepts writes; do not start {primary}."
-    hint = (
-        f"To keep {writers[0]} as the primary, run `failoverd adopt {writers[0]}{CLUSTER_OPTION}`."
-    )
+    hint = f"After `failoverd resume{CLUSTER_OPTION}`, it is adopted if it has every commit."
     return Problem(Kind.PRIMARY, Level.CRITICAL, sentence, hint=hint)
 
 

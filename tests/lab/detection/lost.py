@@ -66,7 +66,7 @@ LOST = (
         "the standby is promoted by hand while the primary runs",
         "split_brain",
         promote,
-        own=True,
+        sections={"failover": {"mode": "manual"}},  # Otherwise the standby is stopped at once.
         roles_change=True,
     ),
     Condition(

@@ -11,6 +11,7 @@ from tests.lab.harness.clusters.quick import QuickCluster
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
 LOST = 23
+ADOPT = ("adopt", "pg2", "--yes", "--no-wait")
 PATIENT = {"failures": 1000}
 """Detection settings that leave time to promote pg2 by hand before the isolated pg1 is fenced."""
 
@@ -30,7 +31,7 @@ def wait_for_probes(lab, cluster, *, times):
 
 
 def isolate_pg1_and_promote_pg2(lab, **sections):
-    """Isolate pg1, which keeps running, then promote pg2 by hand and wait until it is adopted."""
+    """Isolate pg1, which keeps running, then promote pg2 by hand and adopt it."""
     cluster = QuickCluster.build(
         lab, synchronous=False, rate=50, detection=PATIENT, dead_man=False, **sections
     )
@@ -41,6 +42,9 @@ def isolate_pg1_and_promote_pg2(lab, **sections):
         host.sql("select pg_reload_conf()")
     lab.link_down(cluster.pg1)
     cluster.pg2.pg_ctl("promote", "-w")
+    cluster.wait_until(
+        lambda: not lab.monitor.failoverd(*ADOPT, check=False).returncode, 30, "pg2 is adopted"
+    )
     cluster.wait_until(
         lambda: (s := cluster.status())["primary"] == "pg2" and s["state"] == "watching",
         30,

@@ -67,7 +67,7 @@ def second_crash_within_cooldown(lab):
 
 
 def standby_was_promoted_by_hand(lab):
-    cluster = planned(lab)
+    cluster = planned(lab, failover={"mode": "manual"})
     lab.allow_two_primaries("the standby is promoted by hand")
     cluster.pg2.sql("select pg_promote()")
     return cluster

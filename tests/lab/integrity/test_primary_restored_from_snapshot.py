@@ -60,6 +60,7 @@ def test_documented_procedure_keeps_history_of_standby(lab):
     lab.monitor.failoverd("pause")
     cluster.pg1.pg_ctl_stop()
     cluster.pg2.pg_ctl("promote")
+    lab.monitor.failoverd("adopt", "pg2", "--yes")
     lab.monitor.failoverd("resume")
     lab.monitor.failoverd("rejoin", "pg1", "--yes", timeout_s=180)
 

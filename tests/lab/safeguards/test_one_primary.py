@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 
 import pytest
@@ -106,8 +105,7 @@ def test_standby_promoted_by_hand_never_passes_the_primary_check(lab):
         ]
         time.sleep(0.5)
 
-    status = cluster.monitor.failoverd_output("status")
-    assert re.findall(r"failoverd fence (\w+)", status)[:1] == [standby.name], status
+    assert standby.postmaster is None
 
 
 def test_primary_that_was_replaced_during_a_pause_stays_down_when_its_successor_is_isolated(lab):

@@ -72,6 +72,10 @@ def test_backup_server_that_cannot_resume_is_named_even_after_a_daemon_restart(l
         cluster.pg1.kill9_all()
         cluster.pg2.sql("select pg_promote()")
         daemon, error = lab.monitor.start_daemon(), "is not in this server's history"
+        adopt = ("adopt", "pg2", "--yes", "--no-wait")
+        cluster.wait_until(
+            lambda: not lab.monitor.failoverd(*adopt, check=False).returncode, 30, "pg2 is adopted"
+        )
     else:
         # With this value, the standby retains no WAL for the backup server.
         cluster.pg2.sql("alter system set max_slot_wal_keep_size = -1; select pg_reload_conf()")

@@ -124,7 +124,7 @@ def test_manual_promotion_is_adopted_and_old_primary_rejoins(lab):
     cluster.pg2.sql("select pg_promote()")
     cluster.wait_until(lambda: cluster.status()["primary"] == "pg2", 30, "pg2 is adopted")
     wait_until_all_stream(cluster)
-    assert cluster.failovers_begun() == 0
+    assert cluster.pg2.server_log_text.count("received promote request") == 1
     assert cluster.pg1.in_recovery
     cluster.ledger.wait_for(100)
     cluster.assert_nothing_lost(cluster.pg2, enough=50)

@@ -42,6 +42,7 @@ def test_estimate_is_replaced_if_the_rebooted_primary_follows_the_new_one(lab):
 def test_split_brain_counts_only_the_standby_that_was_promoted_by_hand(lab):
     cluster = InstalledCluster.build(lab)
     primary, (standby,) = cluster.primary, cluster.standbys
+    cluster.reconfigure({"failover": {"mode": "manual"}})  # Otherwise it is stopped at once.
     since = time.time()
     lab.allow_two_primaries("the standby is promoted by hand")
     standby.sql("select pg_promote()")

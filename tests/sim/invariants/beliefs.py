@@ -362,7 +362,8 @@ class Beliefs:
         incident = m.incident
         assert incident is not None
         beside = self._seen_writing(m, {primary}, -1.0)
-        if beside:
+        is_adoption = len(beside) == 1 and self._is_on_later_timeline(m, beside[0])
+        if beside and not is_adoption:
             self.fail(f"{d.name} begins a failover, and has seen {beside} take writes")
         for report in m.view.nodes.values():
             facts, server = report.host.facts, report.server
@@ -379,12 +380,19 @@ class Beliefs:
                 self.fail(f"{d.name} takes epoch {incident.epoch}, which {report.name} has seen")
         if incident.trigger != "automatic" or incident.diagnosis not in NEED_THRESHOLD:
             return
+        if is_adoption and incident.diagnosis in ("crashed", "stopped"):
+            return  # That fence only verifies that the server is down (rule 37).
         known, waits = self.of.setdefault(d.name, ProbeCounts()), d.policy.threshold_s
         if known.silent_rounds < d.policy.failures and known.stopped_rounds < 2:
             self.fail(f"{d.name} begins after {known.silent_rounds} failed rounds of {primary}")
         if self.world.now - known.heard_at < waits - 0.01:
             passed = self.world.now - known.heard_at
             self.fail(f"{d.name} begins {passed:.2f} s after {primary} has answered")
+
+    @staticmethod
+    def _is_on_later_timeline(m: Machine, node: NodeName) -> bool:
+        server = m.view.server(node)
+        return server is not None and server.timeline > m.memory.timeline
 
     def asks(self, d: Daemon, effect: Effect) -> None:
         m = d.machine

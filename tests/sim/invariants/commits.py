@@ -24,6 +24,8 @@ class CommitChecks:
         """Whether an operator has cleared `synchronous_standby_names` by hand."""
         self._owed: set[int] = set()
         """The acknowledged commits whose loss no command has accepted."""
+        self._stray: set[int] = set()
+        """Those that a change by hand has left on another history. They must not be overwritten."""
         self._may_overwrite: set[NodeName] = set()
         """The nodes whose data an operator has given up."""
 
@@ -32,12 +34,14 @@ class CommitChecks:
         policies = [d.policy for d in self.daemons]
         is_independent = len(policies) > 1 and self.world.store is None
         manages = all(p.synchronous_managed and p.mode is not Mode.OBSERVE for p in policies)
-        return manages and not (is_independent or self.world.lied or self.world.hands)
+        return manages and not (is_independent or self.world.lied)
 
     def acknowledged(self, commit: Acknowledged, server: Server) -> None:
         is_waived = commit.is_local or (self.is_setting_cleared and not commit.synchronous)
         if self._is_promised and not (is_waived or server.powered_off):
-            self._owed.add(commit.number)
+            primaries = (d.machine.memory.primary for d in self.daemons if d.alive)
+            is_stray = server.by_hand and server.name not in primaries
+            (self._stray if is_stray else self._owed).add(commit.number)
 
     def asked(self, server: Server, d: Daemon) -> None:
         """Check a standby at the moment when it is asked to promote."""
@@ -49,17 +53,25 @@ class CommitChecks:
 
     def stepped(self, due: StepDone) -> None:
         """Check a node that becomes the primary, and note which data a command gives up."""
-        if isinstance(due.event, events.OperatorRejoins | events.OperatorRebuilds):
+        if isinstance(
+            due.event, events.OperatorRejoins | events.OperatorRebuilds | events.OperatorFences
+        ):
             self._may_overwrite.add(due.event.node)
         old, new = due.before.memory.primary, due.after.memory.primary
         is_command = isinstance(due.event, events.OperatorAdopts)
         if new is not None and (new != old or is_command) and not due.after.memory.is_presumed:
-            self._continues_on(self.world.server(new), "is adopted", is_accepted=is_command)
+            server = self.world.server(new)
+            if old is None and server.by_hand and not is_command:
+                # Without a journal, or in observe mode, the daemon cannot verify a promotion.
+                self._stray |= self._owed.difference(server.wal)
+                self._owed -= self._stray
+            self._continues_on(server, "is adopted", is_accepted=is_command)
 
     def overwriting(self, server: Server) -> None:
         """Check a node whose data is about to be rewound or replaced."""
         others = (other.wal for other in self.world.servers() if other is not server)
-        only_here = self._owed.intersection(server.wal).difference(*others, self.world.erased)
+        here = (self._owed | self._stray).intersection(server.wal)
+        only_here = here.difference(*others, self.world.erased)
         if server.name in self._may_overwrite:
             self._owed -= only_here
         elif only_here and self._is_promised:

@@ -56,8 +56,9 @@ class Failovers:
         self.beliefs.begins(d, after, primary)
         if alone and not self._has_standby(d, primary):
             self.fail(f"{d.name} fences {primary}, and nobody could take over")
-        if incident.trigger is not Trigger.AUTOMATIC:
-            return
+        is_adoption = self.world.hands and after.other_writers
+        if incident.trigger is not Trigger.AUTOMATIC or is_adoption:
+            return  # An operator has decided on this failover.
         if d.policy.mode is not Mode.AUTOMATIC:
             self.fail(f"{d.name} begins a failover by itself, and its mode is {d.policy.mode}")
         if primary not in known.saw_well:
@@ -170,10 +171,11 @@ class Failovers:
         candidate = before.state.candidate
         server = self.world.server(candidate)
         incident = before.incident
-        if incident is None or incident.trigger is not Trigger.SWITCHOVER:
+        is_adopted = incident is not None and incident.adopted == candidate
+        if (incident is None or incident.trigger is not Trigger.SWITCHOVER) and not is_adopted:
             known.confirmed_at = self.world.now
             known.forward_then, known.restarts_then = d.wall_forward, d.restarts
-        if incident is not None and incident.trigger is Trigger.AUTOMATIC:
+        if incident is not None and incident.trigger is Trigger.AUTOMATIC and not is_adopted:
             known.automatic += 1
         known.saw_well.add(candidate)  # The daemon has committed a write there.
         # Promoting a standby from another history leaves the other nodes forked (rule 2c).

@@ -33,6 +33,7 @@ from failoverd.core.state.states import Confirming, Fencing, Paused, Reverting, 
 from failoverd.core.wanted_effects import wanted_effects
 from failoverd.daemon.journaled_machine import EffectsToStart, StepDone
 from failoverd.journal.codec import loads
+from tests.sim.invariants.adoptions import AdoptionChecks
 from tests.sim.invariants.beliefs import Beliefs
 from tests.sim.invariants.candidates import fits
 from tests.sim.invariants.claims import ClaimChecks
@@ -89,6 +90,7 @@ class Invariants:
         self.recovery = RecoveryChecks(world, self.fail)
         self.receivers = ReceiverChecks(world, self.fail, daemons)
         self.commits = CommitChecks(world, self.fail, daemons)
+        self.adoptions = AdoptionChecks(world, self.fail)
         self.slots = SlotChecks(world, self.fail)
         self.handovers = HandoverChecks(world, self.fail)
         self.armed_at_freeze: set[tuple[str, int]] = set()
@@ -388,6 +390,7 @@ class Invariants:
         self.commits.stepped(due)
         self.slots.stepped(due)
         self.handovers.stepped(d, due)
+        self.adoptions.stepped(d, due, is_excused=self.independent or bool(self.forgot))
         self.losses.rejoins_early(d, due, is_excused=self.receivers.was_changed_by_hand)
         if isinstance(due.event, Observed):
             self.followers.saw(d, after, self.visibility.silent_at)

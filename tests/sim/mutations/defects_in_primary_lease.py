@@ -42,7 +42,7 @@ _PROOF = of(
      "A switch that the journal does not record as armed proves a fence."),
     ("marker-not-checked", '        if arming.lease and not answer.row["marked"]:\n', "        if False:\n",
      "A lease that its watcher has released proves a fence."),
-    ("freeze-not-checked", '        if not answer.row["frozen"]:\n', "        if False:\n",
+    ("freeze-not-checked", '        if not (answer.row["frozen"] or (arming.lease and name in context.memory.promoted_nodes)):\n', "        if False:\n",
      "A witness that is still attached does not matter."),
     ("one-witness-is-enough", "    context, names = attempt.context, sorted(arming.standbys)\n", "    context, names = attempt.context, sorted(arming.standbys)[:1]\n",
      "Only the first witness must be frozen."),

@@ -22,7 +22,7 @@ MACHINE = of(
     ),
     (
         "manual-acts",
-        "    if mode_of(machine, policy) is not Mode.AUTOMATIC:\n        if state.would",
+        "    if mode_of(machine, policy) is not Mode.AUTOMATIC and not adopts:\n        if state.would",
         "    if False:\n        if state.would",
         "In manual and observe mode a failover begins by itself.",
     ),
@@ -88,7 +88,7 @@ MACHINE = of(
     ),
     (
         "unfence-beside-a-writer",
-        "    barred = bool(machine.unexpected_writers or machine.frozen_elsewhere)",
+        "    barred = bool(rivals or machine.frozen_elsewhere)",
         "    barred = False",
         "On the way back a primary beside the old one does not count.",
     ),
@@ -193,7 +193,7 @@ SITUATION = of(
     ),
     (
         "confirmed-time",
-        'last_confirmed=machine.last_confirmed if trigger == "switchover" else now.wall,',
+        "last_confirmed=machine.last_confirmed if is_planned else now.wall,",
         "last_confirmed=machine.last_confirmed,",
         "A confirmation does not begin a cooldown.",
     ),

@@ -23,6 +23,7 @@ from tests.sim.scenarios.leases import lease_scenarios
 from tests.sim.scenarios.logical_slots import slot_scenarios
 from tests.sim.scenarios.overload import overload_scenarios
 from tests.sim.scenarios.primary_lease import primary_lease_scenarios
+from tests.sim.scenarios.promotions_by_hand import promotion_scenarios
 from tests.sim.scenarios.rebuilds import ladder_scenarios, rebuild_scenarios
 from tests.sim.scenarios.restores import restore_scenarios
 from tests.sim.scenarios.rolling_restarts import rolling_restart_scenarios
@@ -92,6 +93,7 @@ def scenarios(every: int = 1) -> Iterator[tuple[str, Plan]]:
     yield from unattended_scenarios(plan, every)
     yield from primary_lease_scenarios(plan, every)
     yield from keeper_scenarios(plan, every)
+    yield from promotion_scenarios(plan, every)
     yield from image_scenarios(plan, every)
     yield from restore_scenarios(plan, every)
     yield from rebuild_scenarios(plan, 3 * every)

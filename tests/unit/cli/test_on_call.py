@@ -60,6 +60,7 @@ from tests.support.dead_man import BOTH, armed_by, well
 from tests.support.failover_stages import CONFIRMED, NEW_PRIMARY, NOTHING
 from tests.support.foreign_nodes import beside_patroni as under_patroni
 from tests.support.on_call import Watched
+from tests.support.promotion_by_hand import STOPPED, adopt_pg2
 from tests.support.salvage import MEGABYTE
 from tests.support.unblocking import run_command
 
@@ -223,11 +224,15 @@ def a_burst_of_wal():
 
 
 def promoted_by_hand():
-    stopped = dead(control=ControlState.SHUT_DOWN)
-    daemon = watching().told(OperatorPause("ann")).sees(stopped, NEW_PRIMARY)
-    daemon.told(OperatorResume("ann"))
-    for _ in range(4):
-        daemon.sees(stopped, NEW_PRIMARY)
+    daemon = watching().told(OperatorPause("ann")).sees(STOPPED, NEW_PRIMARY)
+    adopt_pg2(daemon.told(OperatorResume("ann")))
+    return daemon.sees(STOPPED, NEW_PRIMARY)
+
+
+def promoted_without_the_last_commits():
+    daemon = watching()
+    for _ in range(8):
+        daemon.sees(STOPPED, NEW_PRIMARY)
     return daemon
 
 
@@ -240,6 +245,8 @@ def only_the_primary_booted():
 
 QUESTIONS = [
     (promoted_by_hand, "may I start pg1?", "check", "never start this node manually"),
+    (promoted_without_the_last_commits, "may I start pg1?", "check", "do not start it manually"),
+    (promoted_without_the_last_commits, "can I keep pg2?", "status", "failoverd adopt pg2"),
     (only_the_primary_booted, "is unfence safe?", "status", "that pg2 is off, or is a standby"),
     (only_the_primary_booted, "is unfence safe?", "notice", "that pg2 is off, or is a standby"),
     (all_is_well, "who is the primary?", "status", "All is well: pg1 is the primary."),

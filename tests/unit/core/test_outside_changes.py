@@ -21,7 +21,7 @@ from failoverd.core.state.effects import (
     Unfence,
     Unguard,
 )
-from failoverd.core.state.events import OperatorFailover, Replied, Trigger
+from failoverd.core.state.events import OperatorAdopts, OperatorFailover, Replied, Trigger
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.results import (
     FROZEN_ALREADY,
@@ -38,6 +38,7 @@ from tests.support.builders import (
     PAIR,
     PG1,
     PG2,
+    PG3,
     TRIO,
     WORDS,
     Daemon,
@@ -61,13 +62,18 @@ from tests.support.failover_stages import (
     promoting,
     three_promoting,
 )
+from tests.support.promotion_by_hand import adopt_pg2
 
 
-def test_external_promotion_ends_incident_without_promotion_request():
+def promoted_by_another_daemon(name, at):
+    return healthy(HERE + 100, timeline=2, epoch=7)(name, at)
+
+
+def test_promotion_by_another_daemon_ends_incident_without_promotion_request():
     for daemon in (crashed(), electing(), electing().restarted(), blocked_without_proof()):
-        daemon.sees(dead(), NEW_PRIMARY)
+        daemon.sees(dead(), promoted_by_another_daemon)
         assert daemon.state == Starting()
-        daemon.sees(dead(), NEW_PRIMARY)
+        daemon.sees(dead(), promoted_by_another_daemon)
         assert daemon.machine.memory.primary == PG2
         assert daemon.machine.jobs[PG1].job is Job.QUARANTINED
 
@@ -112,11 +118,16 @@ def test_election_reverts_when_another_node_becomes_writable():
     assert daemon.asked(Promote) == []
 
 
-def test_external_promotion_ends_unconfirmed_promotion():
-    daemon = three_promoting()
-    daemon.answered(Promote, Promoted(WORDS)).answered(Confirm, FAILED)
-    daemon.sees(dead(), gone(), NEW_PRIMARY)
-    assert daemon.state == Starting()
+def test_only_another_daemon_or_a_command_ends_an_unconfirmed_promotion():
+    def unconfirmed():
+        return three_promoting().answered(Promote, Promoted(WORDS)).answered(Confirm, FAILED)
+
+    assert unconfirmed().sees(dead(), gone(), promoted_by_another_daemon).state == Starting()
+    daemon = unconfirmed().sees(dead(), gone(), NEW_PRIMARY, after=0.5)
+    assert isinstance(daemon.state, Blocked)
+    daemon.told(OperatorAdopts("ann", PG3))
+    assert daemon.machine.memory.primary == PG3
+    assert {fence.node for fence in daemon.asked(Fence)} == {PG1, PG2}
 
 
 def test_no_redirect_while_two_nodes_are_writable():
@@ -131,7 +142,7 @@ def test_no_redirect_while_two_nodes_are_writable():
 
 
 def test_superseded_primary_is_not_adopted_while_successor_is_unreachable():
-    daemon = crashed().sees(dead(), NEW_PRIMARY).sees(healthy(), NEW_PRIMARY)
+    daemon = crashed().sees(dead(), promoted_by_another_daemon).sees(healthy(), NEW_PRIMARY)
     daemon.sees(healthy(), gone(), after=3).sees(healthy(), gone())
     assert daemon.machine.memory.primary != PG1
 
@@ -267,6 +278,8 @@ def test_other_fence_failure_still_requires_proof():
 def test_node_promoted_by_hand_takes_over_the_archive_unless_only_observed(mode):
     daemon = watching(replace(PAIR, mode=mode), primary=healthy(archives=True))
     assert not daemon.machine.jobs
+    if mode is Mode.AUTOMATIC:
+        adopt_pg2(daemon, archives=True)
     for _ in range(4):
         daemon.sees(dead(), healthy(timeline=2, archives=True))
     assert daemon.machine.memory.primary == PG2

@@ -7,7 +7,6 @@ from failoverd.core.facts.evidence import WalEnd
 from failoverd.core.facts.values import Lsn, Timeline
 from failoverd.core.state.effects import Fence, ReadSettings, Salvage, Thaw, Unfence, Unguard
 from failoverd.core.state.events import Replied
-from failoverd.core.state.jobs import Job
 from failoverd.core.state.results import NotSalvaged, Thawed, Unfenced, Unguarded
 from failoverd.core.state.states import Blocked, BlockReason, Fencing, Reverting, Watching
 from tests.support.builders import (
@@ -22,6 +21,7 @@ from tests.support.builders import (
     crashed,
     cut_off,
     dead,
+    gone,
     healthy,
     held_down,
     streaming,
@@ -98,7 +98,7 @@ def test_old_primary_is_not_restarted_while_another_node_is_writable():
     daemon = electing().answered(ReadSettings, FAILED)
     daemon.sees(dead(), NEW_PRIMARY)
     assert not daemon.asked(Unfence)
-    assert daemon.machine.jobs[PG1].job is Job.QUARANTINED
+    assert not daemon.sees(dead(), gone()).asked(Unfence)
 
 
 def test_revert_prevented_by_another_writer_blocks_with_reason():

@@ -66,6 +66,12 @@ from tests.support.builders import (
     streaming,
 )
 from tests.support.failover_stages import CONFIRMED, NOTHING
+from tests.support.promotion_by_hand import (
+    adopt_pg2,
+    complete_adoption,
+    fence_with_wal_up_to,
+    promoted_by_hand,
+)
 from tests.support.reported import reported
 from tests.support.unattended import detached_standby, down_primary, on_host, primary, standby
 
@@ -398,9 +404,11 @@ async def test_promotion_by_hand_is_listed_once_and_has_a_report(situation, tmp_
     else:
         cluster = after_crash(situation)
     for _ in range(4):
-        cluster.sees(healthy() if situation == "split" else dead(), healthy(timeline=2))
-    if situation in ("paused", "split"):
+        cluster.sees(healthy() if situation == "split" else dead(), promoted_by_hand())
+    if is_commanded := situation in ("paused", "split"):
         cluster.told(OperatorAdopts("ann", PG2))
+    else:
+        complete_adoption(fence_with_wal_up_to(cluster).sees(dead(), promoted_by_hand()))
     assert cluster.machine.memory.primary == PG2
     journal = await cluster.written_to(tmp_path)
     rows = Incidents(journal).listed("main")
@@ -410,8 +418,8 @@ async def test_promotion_by_hand_is_listed_once_and_has_a_report(situation, tmp_
     journal.close()
     _, happened, old, new, outage, lost, _ = history_row(row)
     assert happened.startswith("promotion by hand")
-    assert (old, new, lost) == ("pg1", "pg2", "unknown")
-    assert situation == "split" or outage.startswith("at most")
+    assert (old, new, lost) == ("pg1", "pg2", "unknown" if is_commanded else "nothing")
+    assert situation == "split" or outage.endswith(" s")
     assert "pg2 was promoted by hand or by another program, and replaced pg1." in report
 
 
@@ -657,7 +665,7 @@ def test_resume_is_pending_until_a_node_that_was_promoted_by_hand_is_the_primary
     cluster.sees(dead(), healthy(timeline=2)).told(OperatorResume("ann"))
     cluster.sees(dead(), healthy(timeline=2))  # Every command waits for one probe.
     assert cluster.status()["pending"]["resume"] == ["pg2 is not confirmed as the primary yet"]
-    cluster.sees(dead(), healthy(timeline=2))
+    adopt_pg2(cluster).sees(dead(), promoted_by_hand())
     assert (cluster.status()["primary"], cluster.status()["pending"]["resume"]) == ("pg2", [])
 
 

@@ -14,11 +14,11 @@ from failoverd.core.policy import Mode
 from failoverd.core.readiness.decisions import CERTIFICATE_EXPIRES
 from failoverd.core.readiness.survey import warns
 from failoverd.core.state.effects import PreparePrimary, Redirect, Thaw
-from failoverd.core.state.events import OperatorAcknowledges
+from failoverd.core.state.events import OperatorAcknowledges, OperatorAdopts
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.results import PrimaryPrepared, Thawed
 from failoverd.observability.status_document import status_document
-from tests.support.builders import PAIR, PG2, WORDS, cut_off, dead, healthy, streaming
+from tests.support.builders import PAIR, PG1, PG2, WORDS, cut_off, dead, healthy, streaming
 from tests.support.failover_stages import NOTHING
 from tests.support.health import checked
 from tests.support.reported import reported
@@ -36,6 +36,11 @@ def failed_over(slot):
     cluster = with_slot(slot).sees(dead(), cut_off()).sees(dead(), cut_off()).promotes_pg2()
     cluster.answered(Redirect, NOTHING).answered(Thaw, Thawed(WORDS))
     return cluster.answered(PreparePrimary, PrimaryPrepared(WORDS))
+
+
+def adopted(slot):
+    cluster = with_slot(slot).sees(dead(), healthy(timeline=2))
+    return cluster.told(OperatorAdopts("ann", PG2))
 
 
 def problems_with(cluster, *slots, state=""):
@@ -84,7 +89,7 @@ def gaps_of(cluster):
     return [problem["detail"] for problem in problems if problem["subject"] == "archive_gap"]
 
 
-@pytest.mark.parametrize("change", [failed_over, with_slot], ids=["failover", "by_hand"])
+@pytest.mark.parametrize("change", [failed_over, adopted], ids=["failover", "by_hand"])
 def test_invalidated_slot_is_reported_after_a_change_of_primary_until_it_is_acknowledged(change):
     cluster = change(Slot("vault", False, "lost", None))
     problems_with(cluster)
@@ -109,11 +114,11 @@ def test_valid_or_unused_slot_and_that_of_a_node_leave_no_gap(slot):
 
 
 def test_each_node_that_is_promoted_by_hand_gets_the_slot():
-    cluster = with_slot(IN_USE)
+    cluster = adopted(IN_USE)
     problems_with(cluster)
     assert [slot.name for slot in cluster.asked(PreparePrimary)[0].slots] == ["vault"]
-    for _ in range(3):
-        cluster.sees(healthy(timeline=3), dead())
+    cluster.sees(healthy(timeline=3), dead()).told(OperatorAdopts("ann", PG1))
+    cluster.sees(healthy(timeline=3), dead())
     (effect,) = cluster.asked(PreparePrimary)
     assert (effect.node, effect.slots[0].name) == ("pg1", "vault")
     assert cluster.machine.jobs[PG2].job is Job.SUPERSEDED

@@ -30,7 +30,8 @@ from tests.support.builders import (
     view,
     watching,
 )
-from tests.support.failover_stages import NEW_PRIMARY, QUIET
+from tests.support.failover_stages import QUIET
+from tests.support.promotion_by_hand import adopt_pg2
 
 
 def test_startup_adopts_primary_only_if_exactly_one_node_is_writable():
@@ -168,7 +169,7 @@ def test_long_blind_period_restarts_recovery_limit(outcome, reached):
 
 
 def test_external_promotion_is_adopted_but_older_timeline_is_not():
-    daemon = watching().sees(dead(), NEW_PRIMARY).sees(dead(), NEW_PRIMARY)
+    daemon = adopt_pg2(watching())
     assert daemon.state == Watching()
     assert daemon.machine.memory.primary == PG2
     daemon.sees(healthy(timeline=1), gone()).sees(healthy(timeline=1), gone())

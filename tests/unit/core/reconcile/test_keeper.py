@@ -74,10 +74,10 @@ def test_restarted_daemon_decides_nothing_before_the_keepers_first_report():
     assert daemon.loses_primary().asked(Fence)
 
 
-def test_paused_daemon_keeps_the_keeper_attached_and_follows_a_promotion_by_hand():
+def test_paused_daemon_keeps_the_keeper_attached_despite_a_promotion_by_hand():
     daemon = with_keeper().told(OperatorPause("ann"))
     assert followed(daemon) == (PG1, 1)
-    assert followed(daemon.sees(gone(), healthy(timeline=2))) == (PG2, 2)
+    assert followed(daemon.sees(gone(), healthy(timeline=2))) == (PG1, 1)
 
 
 def test_wal_is_held_from_the_standbys_last_position_while_it_is_away():

@@ -127,11 +127,11 @@ def test_node_that_was_promoted_beside_the_primary_gets_no_record():
     assert requests(recorded(gated_cluster(PAIR)).sees(primary(), promoted)) == []
 
 
-def test_only_writable_node_gets_the_record_during_a_pause():
+def test_node_that_was_promoted_during_a_pause_gets_no_record():
     cluster = recorded(gated_cluster(PAIR)).told(OperatorPause("dba"))
     promoted = on_host(healthy(timeline=2), recorded_timeline=Timeline(0))
     assert requests(cluster.sees(primary(), promoted)) == []
-    assert requests(cluster.sees(down_primary(), promoted)) == [(PG2, 2, {PG1})]
+    assert requests(cluster.sees(down_primary(), promoted)) == []
 
 
 def with_added_node():

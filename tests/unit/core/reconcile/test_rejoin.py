@@ -245,8 +245,14 @@ def test_old_primary_waits_unless_the_failover_proved_the_guarantee(change):
     assert not skips_delay(replaced_under_guarantee(*change))
 
 
+def test_old_primary_that_committed_without_a_receiver_after_the_fence_needs_a_command():
+    daemon = replaced_under_guarantee().sees(healthy(), SUCCESSOR).keeps_seeing(dead(), SUCCESSOR)
+    job = daemon.machine.jobs[PG1]
+    assert (job.job, job.rejoin_at) == (Job.QUARANTINED, None)
+
+
 def test_old_primary_that_ran_again_after_the_fence_waits():
-    assert not skips_delay(replaced_under_guarantee().sees(healthy(), SUCCESSOR))
+    assert not skips_delay(replaced_under_guarantee().sees(healthy(sync="pg2"), SUCCESSOR))
     assert not skips_delay(replaced_under_guarantee(), checkpoint=HERE)
 
 
