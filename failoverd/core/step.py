@@ -100,7 +100,7 @@ from failoverd.core.commands.operator_commands import apply_command
 from failoverd.core.effect_results import is_awaited, record_answer
 from failoverd.core.facts.values import Instant, Now
 from failoverd.core.failover.dead_man_fence import after_late_thaw
-from failoverd.core.failover.fallback import update_fallback
+from failoverd.core.failover.fallback import note_asynchronous_promotion, update_fallback
 from failoverd.core.failover.host_shutdown import update_shutdown_maintenance
 from failoverd.core.failover.power_off import settle_power_off
 from failoverd.core.failover.presumed_primary import revise_presumption
@@ -251,6 +251,7 @@ AFTER_TRANSITION: tuple[Callable[[Machine, Machine, Inputs], Machine], ...] = (
     lambda _, m, i: update_hold(m, i.event, i.now, i.policy),
     # The daemon may be stopped before its first probe of the new primary.
     lambda _, m, i: update_keep_from(m, i.policy) if m.is_redirecting else m,
+    lambda _, m, i: note_asynchronous_promotion(m, i.policy),
     lambda before, m, i: note_switchover(before, m, i.now),
     lambda before, m, i: restore_receivers(before, m, i.event, i.policy),
     # A gate stays closed while the switch has a marker, so the switch is given up first.

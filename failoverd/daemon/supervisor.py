@@ -19,6 +19,7 @@ from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import ClusterView, NodeReport
 from failoverd.core.facts.dead_man import HostClockReading, Phase
 from failoverd.core.facts.values import Epoch, Instant, NodeName
+from failoverd.core.failover.fallback import awaits_probe_before_fallback
 from failoverd.core.failover.redirection import is_fencing_lost_host
 from failoverd.core.readiness.comparison.missing_data import nodes_lacking_data
 from failoverd.core.readiness.end_to_end import Verification
@@ -192,7 +193,9 @@ class Supervisor:
     def _awaits_last_probe(self) -> bool:
         if self._stop_requested_at is None or self._is_restart or not self._journaled.leads:
             return False
-        return awaits_probe_before_stop(self.machine, self._stop_requested_at, clock.monotonic())
+        now = clock.monotonic()
+        is_new = awaits_probe_before_fallback(self.machine, self.policy, now)
+        return is_new or awaits_probe_before_stop(self.machine, self._stop_requested_at, now)
 
     @property
     def in_procedure(self) -> bool:

@@ -167,8 +167,10 @@ def update_guarantee(
     if guarantee is None or guarantee.standby_names != names:
         earlier = None if guarantee is None or guarantee.void else _superseded(guarantee)
         impostor = None if guarantee is None else guarantee.impostor
+        # This may be an earlier change than the one that has voided the guarantee.
+        is_void = guarantee is not None and guarantee.void
         guarantee = SyncGuarantee(
-            names, synchronous, earlier=earlier, since=written, impostor=impostor
+            names, synchronous, earlier=earlier, since=written, void=is_void, impostor=impostor
         )
     if guarantee.void or guarantee.impostor is not None:
         return guarantee

@@ -10,12 +10,16 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import has_write_failed
-from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.sync_guarantee import Fallback
+from failoverd.core.facts.values import Instant, Timeline
 from failoverd.core.failover.kept_wal import observed_keeper
-from failoverd.core.failover.sync_setting import may_lower_setting
+from failoverd.core.failover.sync_setting import may_lower_setting, setting_at_promotion
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state.machine import Machine, mode_of
+from failoverd.core.state.states import Promoting, Settling, Watching
+
+NEW_PRIMARY_PROBE_S = 5.0
+"""How long a stopping daemon waits for the end of a redirect, and then for its first probe."""
 
 
 def may_fall_back(machine: Machine, policy: Policy) -> bool:
@@ -38,15 +42,43 @@ def with_fallback(machine: Machine, *, needs_standby: bool = False) -> Machine:
     return replace(machine, fallback=Fallback(machine.memory.timeline, needs_standby))
 
 
+def note_asynchronous_promotion(machine: Machine, policy: Policy) -> Machine:
+    """Record a fallback before a standby is promoted whose commits can wait for no receiver."""
+    state = machine.state
+    if not (isinstance(state, Promoting) and may_lower_setting(machine, policy)):
+        return machine
+    if setting_at_promotion(machine, policy, state.candidate):
+        return machine
+    fallback = Fallback(Timeline(machine.memory.timeline + 1), needs_standby=False)
+    return machine if machine.fallback == fallback else replace(machine, fallback=fallback)
+
+
+def awaits_probe_before_fallback(machine: Machine, policy: Policy, now: Instant) -> bool:
+    """Return whether a stopping daemon has yet to see what a new primary's commits wait for."""
+    if not (policy.keeper and may_fall_back(machine, policy)):
+        return False
+    is_unseen = isinstance(machine.state, Watching) and not machine.primary_report.writable
+    is_new = is_unseen or isinstance(machine.state, Settling)
+    return is_new and now < machine.entered_at + NEW_PRIMARY_PROBE_S
+
+
 def update_fallback(machine: Machine, policy: Policy) -> Machine:
     """End the fallback once a standby could take over without the primary's disk."""
     fallback = machine.fallback
     if fallback is None:
         return machine
-    is_current = policy.synchronous_managed and fallback.timeline == machine.memory.timeline
+    is_current = policy.synchronous_managed and fallback.timeline >= machine.memory.timeline
     has_standby = any(n != machine.memory.primary and not p.never for n, p in policy.nodes.items())
     is_over = not (is_current and has_standby) or _is_protected(machine, policy)
     return replace(machine, fallback=None) if is_over else machine
+
+
+def has_prompt_standby(machine: Machine, policy: Policy) -> bool:
+    """Return whether a standby that may be promoted is less than a poll behind the primary."""
+    keeping = machine.memory.keeping
+    return any(
+        n in keeping and keeping[n].is_prompt and not p.never for n, p in policy.nodes.items()
+    )
 
 
 def _is_protected(machine: Machine, policy: Policy) -> bool:
@@ -56,7 +88,6 @@ def _is_protected(machine: Machine, policy: Policy) -> bool:
         return False
     if keeper is not None and machine.keeper_seen and machine.keeper_seen.may_drop_oldest:
         return False  # Its WAL may no longer begin where this report says.
-    standbys = (p for n, p in memory.keeping.items() if n != KEEPER and not policy.nodes[n].never)
-    if any(progress.is_prompt for progress in standbys):
+    if has_prompt_standby(machine, policy):
         return not policy.keeper or memory.keep_from is not None
     return keeper is not None and memory.keep_from is not None and keeper.start <= memory.keep_from

@@ -248,6 +248,7 @@ def with_primary(machine: Machine, name: NodeName, timeline: Timeline, since: In
     is_successor = name != previous.primary and any(job.job in RECORDED for job in jobs.values())
     if owed or (is_successor and server is not None and server.archives):
         memory, jobs[name] = replace(memory, slots_owed=owed), NodeJob(Job.EQUIPPING, machine.epoch)
+    machine = replace(machine, synchronous=None)
     return replace(machine, view=seen_since(machine.view, since), memory=memory, jobs=jobs)
 
 

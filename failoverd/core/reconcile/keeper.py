@@ -14,9 +14,9 @@ from failoverd.core.facts.cluster import ControlState, ServerFacts
 from failoverd.core.facts.keeper import DEFAULT_SEGMENT_BYTES, KEEPER, KeeperOrder, KeeperState
 from failoverd.core.facts.reserved_names import slot_name
 from failoverd.core.facts.values import Lsn, NodeName, Timeline
-from failoverd.core.failover.fallback import may_fall_back, with_fallback
+from failoverd.core.failover.fallback import has_prompt_standby, may_fall_back, with_fallback
 from failoverd.core.failover.kept_wal import kept_across
-from failoverd.core.failover.sync_setting import remote_receivers
+from failoverd.core.failover.sync_setting import is_strict, remote_receivers
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.dead_man_lease import arming_to_renew
 from failoverd.core.state.jobs import RECORDED, Job
@@ -89,14 +89,30 @@ def update_keep_from(machine: Machine, policy: Policy) -> Machine:
             _keep_from(machine, primary, group) for group in standby_groups(machine, policy)
         )
         keep_from = min(filter(None, positions), default=None)
-        if keep_from and memory.keep_from is None:
-            if not _may_stop_dropping(machine, primary, keep_from, policy):
-                return machine
-        elif keep_from and _must_drop(machine, keep_from) and may_fall_back(machine, policy):
+        keep_from = _with_room(machine, primary, keep_from, policy)
+        if keep_from and _is_overflowing(machine, keep_from, policy):
             machine, keep_from = with_fallback(machine), None
     if keep_from == memory.keep_from:
         return machine
     return replace(machine, memory=replace(memory, keep_from=keep_from))
+
+
+def _with_room(
+    machine: Machine, primary: ServerFacts, position: Lsn | None, policy: Policy
+) -> Lsn | None:
+    """Return the standbys' position, or None if the keeper must go on dropping its oldest WAL."""
+    wal = None if machine.keeper_seen is None else machine.keeper_seen.wal
+    if machine.memory.keep_from is not None or wal is None:
+        return position
+    if machine.fallback is not None and is_strict(machine, policy):
+        return position or wal.start  # `failoverd relax` has ended.
+    return position if position and _may_stop_dropping(machine, primary, position, policy) else None
+
+
+def _is_overflowing(machine: Machine, position: Lsn, policy: Policy) -> bool:
+    """Return whether commits can go on only if the keeper gives up WAL that the standbys lack."""
+    is_needed = _must_drop(machine, position) and not has_prompt_standby(machine, policy)
+    return is_needed and machine.memory.keep_from is not None and may_fall_back(machine, policy)
 
 
 def _must_drop(machine: Machine, position: Lsn) -> bool:

@@ -91,10 +91,11 @@ def available_receivers(machine: Machine, primary: ServerFacts, policy: Policy) 
     for one that lags, unless enough others acknowledge them first.
     """
     current, memory = parse_setting(primary.synchronous_standby_names), machine.memory
-    # Polls are not exactly one interval apart, which must not cost another poll.
-    patient_since = primary.seen_at - policy.threshold_s + policy.interval_s / 2
+    patient_since = _patient_since(primary, policy)
     available, timely = list[NodeName](), list[NodeName]()
     for node, progress in memory.keeping.items():
+        if node != KEEPER and node not in policy.nodes:
+            continue
         name = keeper_name(machine) if node == KEEPER else memory.name_on_primary(node)
         is_named = current is not None and "*" not in current.names and current.covers(name)
         away, goal = progress.away_since, progress.goal
@@ -113,6 +114,33 @@ def available_receivers(machine: Machine, primary: ServerFacts, policy: Policy) 
             timely.append(node)
     is_short = len(timely) < policy.synchronous_count and may_lower_setting(machine, policy)
     return timely if is_short else available
+
+
+def standbys_that_keep_up(machine: Machine, primary: ServerFacts, policy: Policy) -> list[NodeName]:
+    """Return the available standbys that would acknowledge commits promptly without the keeper."""
+    keeping, since = machine.memory.keeping, _patient_since(primary, policy)
+    standbys = (
+        (n, keeping[n]) for n in available_receivers(machine, primary, policy) if n != KEEPER
+    )
+    return [
+        n for n, p in standbys if p.flushed is not None and (not p.goal or p.goal.since > since)
+    ]
+
+
+def awaits_keepers_name(machine: Machine, primary: ServerFacts, policy: Policy) -> bool:
+    """Return whether the keeper is starting, and has not yet been given up for that."""
+    if not policy.keeper or (machine.keeper_seen and not machine.keeper_seen.is_starting):
+        return False
+    progress = machine.memory.keeping.get(KEEPER)
+    away = None if progress is None else progress.away_since
+    is_overdue = away is not None and away <= _patient_since(primary, policy)
+    return not (is_overdue and primary.sync_waiters and may_lower_setting(machine, policy))
+
+
+def _patient_since(primary: ServerFacts, policy: Policy) -> float:
+    """Return the time before which a receiver's trouble has lasted for the failure threshold."""
+    # Polls are not exactly one interval apart, which must not cost another poll.
+    return primary.seen_at - policy.threshold_s + policy.interval_s / 2
 
 
 def waits_for_replay(machine: Machine) -> bool:

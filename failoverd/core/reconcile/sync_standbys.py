@@ -34,7 +34,9 @@ from failoverd.core.failover.sync_setting import (
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.receiver_progress import (
     available_receivers,
+    awaits_keepers_name,
     note_progress,
+    standbys_that_keep_up,
     waits_for_replay,
 )
 from failoverd.core.state.events import DaemonStops, Event
@@ -49,11 +51,11 @@ def update_sync_standbys(machine: Machine, policy: Policy) -> Machine:
     report = machine.primary_report
     if report.server is None or not report.writable or not report.round:
         return machine if policy.synchronous_managed else _with_change(machine, None)
-    if policy.keeper and (machine.keeper_seen is None or machine.keeper_seen.is_starting):
-        return machine  # Its name is not known yet.
     current = report.server.synchronous_standby_names
     if policy.synchronous_managed:
         machine = note_progress(machine, report.server, policy)
+        if awaits_keepers_name(machine, report.server, policy):
+            return machine
         if machine.restores_receivers and isinstance(machine.state, Paused | Starting):
             return machine
         wanted = _wanted_setting(machine, report.server, policy)
@@ -111,9 +113,8 @@ def setting_without_keeper(machine: Machine, policy: Policy) -> str | None:
         or not (policy.keeper and may_fall_back(machine, policy))
     ):
         return None
-    standbys = [n for n in available_receivers(machine, server, policy) if n != KEEPER]
-    streaming = [n for n in standbys if machine.memory.keeping[n].flushed is not None]
-    wanted = sync_setting(machine, policy, machine.primary_report.name, streaming)
+    standbys = standbys_that_keep_up(machine, server, policy)
+    wanted = sync_setting(machine, policy, machine.primary_report.name, standbys)
     change = machine.synchronous
     requested = change.names if change is not None and change.standby is None else ""
     settings = server.synchronous_standby_names, requested
@@ -148,6 +149,10 @@ def restore_receivers(before: Machine, machine: Machine, event: Event, policy: P
     required = parse_setting(latest)
     if required is not None and (missing := _missing_from(latest, machine, policy)):
         latest = format_setting(required.count, sorted([*required.names, *missing.values()]))
+    if change is not None and isinstance(event, DaemonStops):
+        machine = replace(
+            machine, synchronous=replace(change, retry_at=None)
+        )  # No later try follows.
     return _request(machine, policy, current, latest)
 
 

@@ -413,13 +413,17 @@ def start_of_fallback(step: StepFacts) -> Messages:
     before, after = step.before, step.after
     if before.fallback is not None or after.fallback is None or after.relaxed is not None:
         return
-    if before.memory.keep_from is not None and after.memory.keep_from is None:
+    primary = after.memory.primary
+    if isinstance(after.state, states.Promoting):
+        primary = after.state.candidate
+        cause = f"No standby or keeper is left to acknowledge the commits of {primary}."
+    elif before.memory.keep_from is not None and after.memory.keep_from is None:
         cause = "The keeper cannot hold all the WAL that the standbys lack."
     elif isinstance(step.event, events.DaemonStops):
         cause = "Commits stop waiting for the keeper, because failoverd is stopping."
     else:
         cause = "Too few standbys or keepers acknowledge commits in time."
-    needed = f"a failover needs the disk of {after.memory.primary} or an operator's command"
+    needed = f"a failover needs the disk of {primary} or an operator's command"
     yield f"{cause} Until a standby has caught up, {needed}."
 
 

@@ -186,18 +186,16 @@ def foreseen_wait(machine: Machine, policy: Policy) -> str:
         return f"{warning}. That begins when `failoverd relax` ends."
     server, keeper = machine.view.server(machine.memory.primary), machine.keeper_seen
     required = None if server is None else parse_setting(server.synchronous_standby_names)
-    if server is None or server.in_recovery or required is None or keeper is None:
+    if server is None or server.in_recovery or required is None or not policy.synchronous_managed:
         return ""
     working = _acknowledging_names(machine, server)
     standbys = sorted(name for name in working if not is_keeper(name))
-    adapts = may_lower_setting(machine, policy) and machine.paused_by is None
+    is_passive = machine.paused_by is not None or mode_of(machine, policy) is Mode.OBSERVE
+    adapts = may_lower_setting(machine, policy) and not (is_passive or machine.view.journal_failing)
     if len(working) != required.count:
         return ""
-    if len(standbys) == len(working):
-        lost = " or ".join(standbys)
-        return (
-            "" if adapts else f"Commits will wait if {lost} fails, as the keeper is not streaming."
-        )
+    if keeper is None or len(standbys) == len(working):
+        return "" if adapts else f"Commits will wait if {' or '.join(standbys)} fails."
     if adapts:
         return "Commits depend on the keeper, so they will wait if failoverd's host fails."
     fills = machine.memory.keep_from is not None and keeper.room_bytes

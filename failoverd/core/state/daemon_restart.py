@@ -54,6 +54,10 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
         visit=machine.visit + 1,
         freezes_from=machine.visit + 1,
         memory=memory,
+        # A fallback is decided again on fresh probes. The guarantee stays void until then.
+        synchronous=None
+        if machine.synchronous and machine.synchronous.lowers
+        else machine.synchronous,
         dead_man=_restored_dead_man(machine, now),
         powering_off={
             node: replace(pending, until=Instant(now + pending.timeout_s))

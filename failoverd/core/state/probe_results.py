@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from failoverd.core.diagnosis.commit_stall import track_commit_stall
 from failoverd.core.diagnosis.diagnosis import PrimaryView, diagnose
 from failoverd.core.diagnosis.impostors import detect_impostor
+from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.diagnosis.observation import observe
 from failoverd.core.diagnosis.outage import track_outage
 from failoverd.core.diagnosis.restored_primary import Jobs, detect_forks, detect_other_restores
@@ -26,7 +27,12 @@ def with_view(machine: Machine, event: Event, policy: Policy) -> Machine:
     if not isinstance(event, Observed):
         return machine
     view = seen_since(event.view, machine.memory.primary_since)
-    memory = observe(machine.memory, view, policy, is_upgrading=machine.is_upgrading)
+    memory = observe(
+        _without_waits_before_restart(machine, view),
+        view,
+        policy,
+        is_upgrading=machine.is_upgrading,
+    )
     memory = detect_impostor(memory, machine.view, view, policy)
     jobs = _sorted_jobs(machine.jobs)
     memory = detect_forks(machine.memory, memory, view, policy, jobs, is_held=machine.is_held)
@@ -57,6 +63,17 @@ def with_view(machine: Machine, event: Event, policy: Policy) -> Machine:
     )
     is_news = memory.highest_epoch > machine.memory.highest_epoch and machine.incident is None
     return with_hosts_epoch(after) if is_news and _has_new_host(machine, view) else after
+
+
+def _without_waits_before_restart(machine: Machine, view: ClusterView) -> Memory:
+    """Forget what a restarted primary was waiting for, so that its downtime does not count."""
+    memory, server = machine.memory, view.server(machine.memory.primary)
+    if server is None:
+        return memory
+    earlier = machine.primary_report.last_server
+    if earlier is not None and earlier.postmaster_started == server.postmaster_started:
+        return memory
+    return replace(memory, keeping={}, commit_wait=None)
 
 
 def _sorted_jobs(jobs: Mapping[NodeName, NodeJob]) -> Jobs:

@@ -6,25 +6,44 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import Outcome
+from failoverd.core.facts.cluster import ControlState, Outcome
 from failoverd.core.facts.keeper import KeeperReport, KeeperState
 from failoverd.core.facts.values import Lsn, WallTime
+from failoverd.core.failover.fallback import awaits_probe_before_fallback
 from failoverd.core.failover.incident_elections import trial_election
 from failoverd.core.policy import Mode
 from failoverd.core.reconcile.keeper import keeper_order
+from failoverd.core.reporting.synchronous import foreseen_wait
 from failoverd.core.state import events
-from failoverd.core.state.effects import Promote, Salvage, SetSynchronous
-from failoverd.core.state.results import SynchronousSet
+from failoverd.core.state.effects import Confirm, Promote, Redirect, Salvage, SetSynchronous
+from failoverd.core.state.results import Promoted, SynchronousSet
 from failoverd.core.state.states import Blocked, Fencing
 from failoverd.journal.records import TimedEntry, false_alarms
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.incident_text import history_row
-from tests.support.builders import FAILED, HERE, PG1, PG2, WORDS, cut_off, dead, gone, healthy, look
+from tests.support.builders import (
+    FAILED,
+    HERE,
+    PG1,
+    PG2,
+    PG3,
+    TRIO,
+    WORDS,
+    cut_off,
+    dead,
+    gone,
+    healthy,
+    look,
+    sender,
+)
+from tests.support.failover_stages import CONFIRMED, NOTHING
 from tests.support.keeper import (
     DORMANT,
     KEPT,
+    NAME,
     SEGMENT,
     WITH_KEEPER,
+    KeeperDaemon,
     keeper_row,
     kept,
     standby,
@@ -35,6 +54,7 @@ from tests.support.strict_pair import StrictPair, keeper
 
 MANAGED = replace(KEPT, synchronous_strict=False)
 BOTH_ROWS = standby_row(), keeper_row()
+STARTING = KeeperReport(KeeperState.CONNECTING)
 BEYOND = HERE + 8 * SEGMENT
 FULL = KeeperReport(KeeperState.FULL, kept(BEYOND), used_bytes=11 * SEGMENT)
 
@@ -252,3 +272,169 @@ def test_history_lists_a_wait_of_commits(polls, is_listed):
     rows = [history_row(summary("main", f"s{alarm.number}", alarm.told)) for alarm in alarms]
     expected = [("commits on pg1 waited for synchronous replication", "21.0 s")] * is_listed
     assert [(row[1], row[4]) for row in rows] == expected
+
+
+@pytest.mark.parametrize("state", ["catchup", "streaming"])
+def test_monitor_reboot_does_not_leave_commits_to_a_standby_that_is_far_behind(state):
+    daemon, end = with_keeper(MANAGED), HERE + 200 * SEGMENT
+    daemon.report = KeeperReport(KeeperState.STREAMING, kept(end), "", 1, 99 * SEGMENT)
+    for second in range(9):
+        behind = replace(standby_row(HERE + second), state=state)
+        rows = behind, keeper_row(end)
+        daemon.sees(healthy(end, sync=WITH_KEEPER, senders=rows, sync_waiters=1), standby(-second))
+    assert daemon.happens(events.DaemonStops()).settings == {PG1: ""}
+
+
+def test_stop_soon_after_a_start_does_not_fall_back_while_the_standby_streams():
+    daemon = with_keeper(MANAGED).restarted()
+    daemon.report = STARTING
+    daemon.keeps_seeing(healthy(sync=WITH_KEEPER, senders=(standby_row(),)), standby(), polls=2)
+    daemon.happens(events.DaemonStops())
+    assert daemon.settings == {} and daemon.machine.fallback is None
+
+
+def test_keeper_that_is_still_starting_does_not_prevent_a_fallback():
+    daemon = with_keeper(MANAGED).restarted()
+    daemon.report = STARTING
+    daemon.keeps_seeing(healthy(sync=WITH_KEEPER, sync_waiters=1), gone(), polls=60)
+    assert daemon.settings == {PG1: ""}
+
+
+def test_removing_a_node_during_a_fallback_does_not_crash_the_daemon():
+    policy = replace(MANAGED, nodes=TRIO.nodes)
+    setting = f'ANY 1 ("pg2", "pg3", "{NAME}")'
+    daemon = KeeperDaemon(policy, report=KeeperReport(KeeperState.STREAMING, kept()))
+    rows = *BOTH_ROWS, sender(PG3, "quorum")
+    daemon.keeps_seeing(healthy(sync=setting, senders=rows), standby(), standby())
+    daemon.report = KeeperReport(KeeperState.FULL, kept(BEYOND), used_bytes=11 * SEGMENT)
+    daemon.sees(healthy(BEYOND, sync=setting), gone(), gone())
+    assert daemon.machine.fallback is not None
+    daemon.policy = MANAGED
+    assert daemon.sees(gone(), gone()).machine.fallback is not None
+
+
+def test_strict_makes_the_keeper_hold_its_wal_again_when_the_relaxation_ends():
+    daemon = with_keeper(KEPT)
+    daemon.happens(events.OperatorRelaxes("ann", WallTime(daemon.now.wall + 5)))
+    with_full_keeper(daemon)
+    assert keeper_order(daemon.machine).keep_from is None
+    wal = kept(BEYOND, start=BEYOND - 2 * SEGMENT)
+    daemon.report = KeeperReport(
+        KeeperState.STREAMING, wal, "", SEGMENT, 2 * SEGMENT, may_drop_oldest=True
+    )
+    daemon.keeps_seeing(
+        healthy(BEYOND, sync=WITH_KEEPER, senders=(keeper_row(BEYOND),)), gone(), polls=60
+    )
+    assert daemon.machine.relaxed is None
+    assert keeper_order(daemon.machine).keep_from is not None
+
+
+def test_history_does_not_count_a_crash_as_a_wait_of_commits():
+    pair = StrictPair(policy=replace(MANAGED, mode=Mode.MANUAL)).runs()
+    pair.runs(1, sync_waiters=1, waiting_xid=7)
+    pair.keeps_seeing(dead(), cut_off(), polls=30)
+    pair.sees(
+        healthy(sync=WITH_KEEPER, sync_waiters=1, waiting_xid=900, postmaster_started="1700000099"),
+        cut_off(),
+    )
+    pair.runs(3)
+    assert [e.sentence for e in pair.entries if "waited for synchronous" in e.sentence] == []
+
+
+def test_one_bad_poll_before_a_restart_does_not_use_up_the_patience():
+    daemon = with_keeper(replace(MANAGED, mode=Mode.MANUAL))
+    daemon.sees(healthy(sync=WITH_KEEPER), cut_off())
+    daemon.keeps_seeing(dead(ControlState.SHUT_DOWN), cut_off(), polls=10)
+    daemon.sees(healthy(sync=WITH_KEEPER, postmaster_started="1700000099"), cut_off())
+    assert daemon.machine.fallback is None
+
+
+@pytest.mark.parametrize("why", ["observe", "journal", "paused without keeper"])
+def test_status_warns_if_the_only_receiver_cannot_be_given_up(why):
+    policy = {
+        "observe": replace(MANAGED, mode=Mode.OBSERVE),
+        "journal": MANAGED,
+        "paused without keeper": replace(MANAGED, keeper=False),
+    }[why]
+    report = KeeperReport(KeeperState.CONNECTING, kept(), "refused") if policy.keeper else None
+    daemon = KeeperDaemon(policy, report=report)
+    setting = WITH_KEEPER if policy.keeper else 'ANY 1 ("pg2")'
+    daemon.keeps_seeing(healthy(sync=setting, senders=(standby_row(),)), standby())
+    if why == "paused without keeper":
+        daemon.happens(events.OperatorPause("ann"))
+    machine = daemon.machine
+    if why == "journal":
+        machine = replace(machine, view=replace(machine.view, journal_failing="disk full"))
+    assert "will wait" in foreseen_wait(machine, policy)
+
+
+def test_failed_fallback_request_is_repeated_when_the_daemon_stops():
+    daemon = without_receivers(with_keeper(MANAGED)).answered(SetSynchronous, FAILED)
+    assert daemon.happens(events.DaemonStops()).settings == {PG1: ""}
+
+
+def test_fallback_in_flight_keeps_the_guarantee_void_when_an_earlier_change_shows():
+    """A change of names is slow, a fallback follows it, and the receivers return."""
+    daemon, name = with_keeper(MANAGED), "failoverd_keeper_0000bbbb"
+    renamed = f'ANY 1 ("pg2", "{name}")'
+    daemon.report = KeeperReport(KeeperState.STREAMING, kept(name=name))
+    rows = (keeper_row(name=name),)
+    daemon.keeps_seeing(healthy(sync=WITH_KEEPER, senders=rows), gone())
+    assert daemon.settings == {PG1: renamed}
+    daemon.keeps_seeing(healthy(sync=WITH_KEEPER, sync_waiters=1), gone(), polls=1)
+    assert daemon.settings == {PG1: ""}
+    daemon.answered(SetSynchronous, FAILED)
+    daemon.sees(healthy(sync=renamed, senders=(*rows, standby_row())), standby())
+    assert daemon.settings == {PG1: renamed} and candidate_without_disk(daemon) is None
+
+
+def test_request_of_a_stop_is_not_repeated_under_strict():
+    daemon = with_keeper(MANAGED).sees(healthy(sync=WITH_KEEPER, senders=(keeper_row(),)), gone())
+    daemon.happens(events.DaemonStops()).answered(SetSynchronous, SynchronousSet(WORDS))
+    daemon.restarted(60)
+    daemon.policy, daemon.report = KEPT, STARTING
+    daemon.sees(healthy(), standby())
+    for _ in range(2):
+        daemon.sees(healthy(sync=WITH_KEEPER, senders=(standby_row(),)), standby())
+    assert daemon.settings != {PG1: ""}
+
+
+def test_full_keeper_causes_no_fallback_while_the_standby_has_everything():
+    daemon = with_keeper(MANAGED)
+    daemon.report = KeeperReport(KeeperState.FULL, kept(HERE + 100), "its disk is full", SEGMENT)
+    rows = (standby_row(HERE + 200),)
+    daemon.sees(healthy(HERE + 200, sync=WITH_KEEPER, senders=rows), standby())
+    assert daemon.machine.fallback is None
+
+
+def test_fallback_of_the_old_primary_is_not_sent_to_a_second_writer_that_a_command_adopts():
+    daemon = without_receivers(with_keeper(MANAGED))
+    daemon.sees(gone(), healthy(timeline=2, sync=DORMANT))
+    daemon.happens(events.OperatorAdopts(node=PG2, by="ann"))
+    assert daemon.machine.memory.primary == PG2
+    assert daemon.settings != {PG2: ""}
+
+
+def test_promotion_without_any_receiver_is_journaled_as_a_fallback():
+    daemon = KeeperDaemon(replace(MANAGED, keeper=False))
+    daemon.keeps_seeing(healthy(sync='ANY 1 ("pg2")', senders=(standby_row(),)), standby())
+    daemon.keeps_seeing(dead(), cut_off(), polls=3).fenced().froze({PG2: HERE})
+    daemon.answered(Salvage, NOTHING)
+    assert daemon.asked(Promote)[0].synchronous == "" and daemon.machine.fallback is not None
+    daemon.answered(Promote, Promoted(WORDS)).answered(Confirm, CONFIRMED)
+    daemon.answered(Redirect, NOTHING).keeps_seeing(gone(), healthy(timeline=2))
+    assert daemon.machine.fallback is not None
+
+
+def test_daemon_that_stops_during_a_failover_first_sees_the_new_primary():
+    def is_waiting():
+        return awaits_probe_before_fallback(daemon.machine, MANAGED, daemon.now.monotonic)
+
+    daemon = with_keeper(MANAGED).powered_off().froze_keeper(kept()).answered(Salvage, NOTHING)
+    daemon.answered(Promote, Promoted(WORDS)).answered(Confirm, CONFIRMED)
+    assert is_waiting()
+    daemon.answered(Redirect, NOTHING)
+    assert is_waiting()
+    daemon.sees(gone(), healthy(timeline=2, sync=DORMANT, senders=(keeper_row(),)))
+    assert not is_waiting()
+    assert daemon.happens(events.DaemonStops()).settings == {PG2: ""}
