@@ -9,19 +9,19 @@ import contextlib
 import itertools
 import os
 import re
-import resource
 import shutil
 import signal
 import stat
+import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from pathlib import Path
 
 from tests.lab.harness.clusters.booted import BootedCluster
 from tests.lab.harness.hosts.host import Host, Process
 from tests.lab.harness.hosts.powered import PoweredHost
 from tests.lab.harness.hosts.server import PORT
+from tests.lab.harness.machine import run
 from tests.support.waiting import wait_until
 
 HANGS, ERRORS, CRAWLS, FLAPS, GONE = "hangs", "errors", "crawls", "flaps", "gone"
@@ -110,6 +110,7 @@ _COMMANDS = {
     "sshd": ("sshd",),
     "watcher": ("failoverd-start-gate",),
 }
+_SERVER = ("/bin/postgres ", "postgres: ")
 _MONITOR_COMMANDS = {"daemon": ("failoverd run", "etcd"), "keeper": ("failoverd keeper",)}
 
 
@@ -192,28 +193,27 @@ def _limit(_: BootedCluster, host: PoweredHost, name: str, __: str) -> Iterator[
             host.limit_cpu(0.05)
             undo.callback(lambda: host.is_on and host.limit_cpu(None))
         else:
-            kind = {"files": resource.RLIMIT_NOFILE, "file_size": resource.RLIMIT_FSIZE}.get(name)
-            kind = resource.RLIMIT_NPROC if kind is None else kind
-            processes = _processes(host, "/bin/postgres ", "postgres: ")
-            if not sum(_lower(process.outer_pid, kind, undo) for process in processes):
+            option = {"files": "--nofile", "file_size": "--fsize", "processes": "--nproc"}[name]
+            oldest = _processes(host, *_SERVER)[0]
+            before = _prlimit(oldest, option, "--output=SOFT", "--noheadings").stdout.strip()
+            if not (before and _set_soft_limit(host, option, "3")):
                 raise NoEffectError(f"no limit could be lowered on {host.name}")
+            undo.callback(_set_soft_limit, host, option, before)  # New processes inherit it.
         yield
 
 
-def _lower(pid: int, kind: int, undo: contextlib.ExitStack) -> bool:
-    """Lower a limit of the process, and return whether it was still there."""
-    with contextlib.suppress(OSError):
-        started = Path(f"/proc/{pid}").stat().st_ctime_ns
-        before = resource.prlimit(pid, kind)
-        resource.prlimit(pid, kind, (3, before[1]))
+def _set_soft_limit(host: PoweredHost, option: str, value: str) -> int:
+    """Set a limit of all the server's processes, and return for how many that worked."""
+    with contextlib.suppress(NoEffectError):
+        processes = _processes(host, *_SERVER) if host.is_on else []
+        return sum(_prlimit(p, f"{option}={value}:").returncode == 0 for p in processes)
+    return 0
 
-        def restore() -> None:
-            if Path(f"/proc/{pid}").stat().st_ctime_ns == started:
-                resource.prlimit(pid, kind, before)
 
-        undo.callback(_ignoring_errors, restore)
-        return True
-    return False
+def _prlimit(process: Process, *words: str) -> subprocess.CompletedProcess[str]:
+    """Run prlimit as the server's own user, which needs no extra privileges."""
+    as_owner = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]
+    return run([*as_owner, "prlimit", f"--pid={process.outer_pid}", *words], check=False)
 
 
 _FILES = ("data", "global", "global+pg_control", "global+pg_filenode.map", "base", "pg_wal",
