@@ -125,12 +125,16 @@ def test_temporary_table_does_not_hold_up_a_shutdown_without_receivers(lab):
     primary, (standby,) = cluster.primary, cluster.standbys
     primary.sql("create unlogged table cache as select 1")
     psql = [f"{primary.bin_dir}/psql", "-XqAt", "-c", "create temporary table scratch ()"]
-    session = primary.spawn([*psql, "-c", "select 1", "-f", "-"], user="postgres")
+    session = primary.spawn(
+        [*psql, "-c", "select 1", "-c", "select pg_sleep(900)"], user="postgres"
+    )
     assert session.stdout.readline() == "1\n"
     for host in (cluster.monitor, standby):
         cluster.begin_shutdown(host)
     cluster.finish_shutdown(cluster.monitor, standby)
-    cluster.shut_down(primary)
+    cluster.begin_shutdown(primary)
+    session.communicate(timeout=RECOVERY_S)  # The host cannot halt until its process is reaped.
+    cluster.finish_shutdown(primary)
     cluster.power_on(*cluster.hosts)
     assert_recovers(cluster)
     assert primary.sql("table cache") == "1"
