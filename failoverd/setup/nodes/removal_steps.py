@@ -37,6 +37,9 @@ def stop_steps(removal: Removal) -> Iterator[Step]:
         title = "stop PostgreSQL, and do not start it at boot"
         if arguments["detaches"]:
             title += "\nclear its primary_conninfo and primary_slot_name"
+            if removal.status["synchronous"]["mode"] != "unmanaged":
+                arguments["releases"] = "yes"
+                title += ", and failoverd's synchronous_standby_names"
         yield Step(removal.name, title, Kind.RETIRE, arguments, reversible=False)
 
 

@@ -1,5 +1,6 @@
 # Stops the server of a node that leaves the cluster, and keeps it from starting at boot. If
 # $detaches is set, it also clears primary_conninfo, which may contain the replication password.
+# If $releases is set too, it removes failoverd's synchronous_standby_names, for which a promoted node would wait.
 is_done() { false; }
 
 act() {
@@ -12,5 +13,7 @@ act() {
 	fi
 	stop_server
 	[ -n "$detaches" ] && [ -e "$data_dir/standby.signal" ] || return 0
-	edit_file "$data_dir/postgresql.auto.conf" '/^primary_conninfo *=/d; /^primary_slot_name *=/d' "primary_conninfo = ''"
+	edits='/^primary_conninfo *=/d; /^primary_slot_name *=/d'
+	[ -z "${releases-}" ] || edits="$edits; /^synchronous_standby_names *= *'ANY [0-9]* (\"/d"
+	edit_file "$data_dir/postgresql.auto.conf" "$edits" "primary_conninfo = ''"
 }

@@ -14,10 +14,11 @@ from failoverd.setup.steps.steps import Step
 pytestmark = pytest.mark.long
 
 
-def retire(server, prologue=""):
+def retire(server, prologue="", **more):
     arguments = {
         "data_dir": str(server.data_dir), "bin_dir": str(server.binaries.directory),
         "owner": server.data_dir.owner(), "unit": "", "debian_cluster": "", "detaches": "",
+        **more,
     }  # fmt: skip
     result = Shell("").run(prologue + Step(server.name, "stop", Kind.RETIRE, arguments).act)
     assert result.status == 0, result
@@ -57,3 +58,12 @@ def test_other_server_with_the_stale_pid_is_not_stopped(primary, standby):
     leave_stale_pid_file(primary, postgres.postmaster_pid(standby))
     retire(primary)
     assert postgres.sql(standby, "select 1") == "1"
+
+
+@pytest.mark.parametrize(
+    ("value", "stays"), [('ANY 1 ("pg1", "failoverd_keeper_0123abcd")', False), ("mine", True)]
+)
+def test_removed_standby_loses_only_failoverds_synchronous_standbys(standby, value, stays):
+    postgres.sql(standby, f"alter system set synchronous_standby_names = '{value}'")
+    retire(standby, detaches="yes", releases="yes")
+    assert (value in (standby.data_dir / "postgresql.auto.conf").read_text()) == stays
