@@ -54,9 +54,9 @@ _CONFIG_OF_SERVICE = Path("/etc/failoverd/config.yaml")
 @click.option(
     "--keeper/--no-keeper",
     default=None,
-    help="Let this host store WAL and acknowledge commits, so that a failover loses none. Setup"
-    " offers this for two nodes. With --yes, it is added only if you pass this option, or if this"
-    " host replaces one that had it.",
+    help="Whether this host stores WAL and acknowledges commits. A configuration without"
+    " `synchronous` gets `managed`, and by default the keeper too. --keeper also adds it to any"
+    " other, and writes `synchronous: strict` unless that key says `managed`.",
 )
 @click.option("--health-port", type=click.IntRange(1, 65535), metavar="PORT", help="Answer"
               " Patroni-compatible health checks on this port of each host [Patroni's, or"

@@ -28,7 +28,8 @@ def query_result(**overrides):
         "keepers": [], "senders": 0, "max_wal_senders": 10, "slots": [], "has_kept_wal": False,
         "slot_limit": "", "free_slots": 10, "unlimited_slots_mb": 0, "logical_slots": [],
         "apply_delay": None, "replay_paused": False, "synchronous_commit": "on",
-        "keeper_acknowledges": False, "own_slot_limit": None, **overrides,
+        "keeper_acknowledges": False, "own_slot_limit": None, "flush_lag_s": None,
+        **overrides,
     }  # fmt: skip
 
 

@@ -61,6 +61,9 @@ select json_build_object(
   'has_no_objects', (select max(oid) < 16384 from (select oid from pg_database union all select oid from pg_roles
                                                    union all select max(oid) from pg_class) objects),
   'synchronous', current_setting('synchronous_standby_names'),
+  'synchronous_note', (select min(description) from pg_shdescription
+                        where classoid = 'pg_authid'::regclass and description ~ '^failoverd synchronous: '),
+  'flush_lag_s', (select extract(epoch from min(flush_lag)) from pg_stat_replication where replay_lsn is not null),
   'upstream', (select json_build_object('host', sender_host, 'port', sender_port, 'conninfo', conninfo)
                  from pg_stat_wal_receiver where status <> 'connecting'),
   'standbys', (select coalesce(json_agg(json_build_object('name', application_name, 'address', host(client_addr), 'user', usename)), '[]')

@@ -7,7 +7,9 @@ from collections.abc import Iterator, Mapping, Sequence
 import click
 
 from failoverd.core.facts.keeper import KEEPER
+from failoverd.core.policy import Mode
 from failoverd.setup.editing.config_edit import load_text
+from failoverd.setup.editing.missing_lines import reported
 from failoverd.setup.execution.confirmed_plan import ConfirmedPlan
 from failoverd.setup.execution.plan_text import NO_INTERRUPTION, hosts_of, wrapped
 from failoverd.setup.execution.run_steps import end_login_pause
@@ -19,15 +21,15 @@ from failoverd.setup.install.changes import Changes
 from failoverd.setup.install.choices import Choices
 from failoverd.setup.install.discovery import other_managers
 from failoverd.setup.install.draft import Draft
-from failoverd.setup.install.offers import sets_up_keeper
 from failoverd.setup.install.options import Options
 from failoverd.setup.install.own_host import has_service
 from failoverd.setup.install.run import Run
+from failoverd.setup.nodes.removal import daemon_acts
 from failoverd.setup.record.record import read_file
 from failoverd.setup.steps import standby_slots, start_gate
 from failoverd.setup.steps.step_kinds import Kind
 from failoverd.setup.steps.steps import Step
-from failoverd.setup.steps.synchronous import possible_receivers
+from failoverd.setup.steps.synchronous import possible_receivers, stays_asynchronous
 from failoverd.text import they
 
 _AFTER_PASTING = "\nAfter running these commands, run `failoverd setup` again to start monitoring."
@@ -39,15 +41,19 @@ def confirm_changes(run: Run, choices: Choices, changes: Changes) -> ConfirmedPl
     plan = ConfirmedPlan(
         run.dialogue.confirm, run.record, verbose=run.options.verbose, templates=templates
     )
+    suggested = reported([*choices.draft.suggested_lines])
     if pending:
         revoked = access.replacement.addresses
+        obsolete = templates.obsolete_rules(choices.cluster, choices.servers, revoked)
         notices = [*access.rotation.notice, *access.replacement.notice]
         plan.propose(
             pending, changes.shells,
             after=[*notices, *_new_standbys(run, choices)],
             effect=[*_effect_on_applications(choices, pending), *_gate_cost(pending)],
-            obsolete=templates.obsolete_rules(choices.cluster, choices.servers, revoked),
+            obsolete=reported([*obsolete, *suggested]),
         )  # fmt: skip
+    elif suggested:
+        run.dialogue.say("\n".join(map(str, suggested)))
     return plan
 
 
@@ -80,8 +86,11 @@ def _effect_on_applications(choices: Choices, pending: Sequence[Step]) -> Iterat
     """Yield the lines that say what applications will notice of the setup."""
     checks = balancer_text.planned_checks(pending, choices.servers)
     yield next(balancer_text.moved_check_warnings(checks, choices.servers), NO_INTERRUPTION)
-    if choices.draft.keeper_settings:
-        yield "Their commits will wait for a standby or for the keeper on this host."
+    cluster = choices.draft.cluster
+    if choices.draft.replication_settings and cluster.synchronous != "unmanaged":
+        or_keeper = " or for the keeper on this host" if cluster.keeper is not None else ""
+        later = ", once failoverd no longer only observes" * (cluster.failover.mode is Mode.OBSERVE)
+        yield f"Their commits will wait for a standby{or_keeper}{later}."
 
 
 def _new_standbys(run: Run, choices: Choices) -> Iterator[str]:
@@ -100,7 +109,7 @@ def _notes(options: Options, choices: Choices, by_hand: Sequence[Step]) -> Itera
     """Yield what the operator should know or do once the steps have run."""
     yield from _gate_cost(by_hand)
     yield from start_gate.reminders(choices.safeguards.gates)
-    yield from _keeper_notes(options, choices.draft, choices.servers)
+    yield from _keeper_notes(choices.draft, choices.servers)
     yield from _mode_notes(options, choices.draft, choices.servers)
     if by_hand and options.to_print:
         yield _AFTER_PASTING
@@ -126,12 +135,11 @@ def _to_paste(by_hand: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[
         yield f"\n# On {step.node or 'this host'}, as {user}: {title}\n{step.to_paste}"
 
 
-def _keeper_notes(options: Options, draft: Draft, servers: Sequence[Member]) -> Iterator[str]:
+def _keeper_notes(draft: Draft, servers: Sequence[Member]) -> Iterator[str]:
     """Yield what is left for the operator to do about the keeper."""
     if draft.cluster.keeper is not None:
         yield from (f"WARNING: {text}" for text in keeper.server_problems(draft.cluster, servers))
-        has_run_steps = sets_up_keeper(options, draft)
-        yield from standby_slots.slot_warnings(servers, has_run_steps=has_run_steps)
+        yield from standby_slots.slot_warnings(servers)
 
 
 def _reload_if_edited(run: Run, before: str) -> None:
@@ -143,12 +151,17 @@ def _reload_if_edited(run: Run, before: str) -> None:
 
 def _await_keeper(run: Run, draft: Draft, primary: Member) -> None:
     """Wait until the primary shows that a newly set up keeper acknowledges commits."""
-    if not sets_up_keeper(run.options, draft):
+    daemon, is_requested = run.daemon, run.options.keeper
+    is_added = draft.replication_settings and draft.cluster.keeper is not None
+    if not (is_requested or (is_added and daemon.status())):
         return
-    daemon = run.daemon
     status = daemon.require("it starts the keeper")
+    if not (is_requested or daemon_acts(status)):
+        return
     if status.get("keeper") is None:
         daemon.reload()  # The keeper was written by hand, or by a run that was interrupted.
+    if stays_asynchronous(draft.cluster, draft.cluster.nodes.keys() - {primary.name}):
+        return
     is_receiver = KEEPER in possible_receivers(draft.cluster, load_text(draft.text).daemon, primary)
     daemon.wait(lambda now: keeper.why_not_acknowledging(now, primary, is_receiver=is_receiver))
     activity = "acknowledges commits on" if is_receiver else "streams from"

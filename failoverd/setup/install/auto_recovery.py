@@ -55,18 +55,18 @@ def as_lines(settings: Settings) -> Iterator[str]:
                 yield f"{section}.{key}: {flow(value)}"
 
 
-def explanation(settings: Settings, *, is_strict: bool = False) -> str:
+def explanation(settings: Settings, *, is_synchronous: bool = False) -> str:
     """Explain the benefits and risks of the proposed settings for automatic recovery."""
     failover = settings.get("failover", {})
     lines = ["With automatic recovery (docs/install.md):"]
     if "fencing" in settings or "max_unseen_writes" in failover:
         lines.append("  - A primary whose host is lost or isolated stops itself and is replaced.")
-    if "max_unseen_writes" in failover and not is_strict:
+    if "max_unseen_writes" in failover and not is_synchronous:
         lines.append(
             f"    If asynchronous, it can lose its last {failover['max_unseen_writes']}, plus the"
             f" standby's lag (at most {failover.get('max_data_loss', 'max_data_loss')})."
         )
-    elif "fencing" in settings and not is_strict:
+    elif "fencing" in settings and not is_synchronous:
         lines.append("    Your limits on data loss stay as they are.")
     if stall := failover.get("max_commit_stall"):
         lines.append(f"  - A primary that cannot commit for {stall} is replaced.")

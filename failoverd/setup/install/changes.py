@@ -12,7 +12,6 @@ from failoverd.setup.hosts.findings import Member
 from failoverd.setup.hosts.shell import Shell
 from failoverd.setup.install.access import password_file
 from failoverd.setup.install.choices import Choices
-from failoverd.setup.install.offers import sets_up_keeper
 from failoverd.setup.install.own_host import daemon_user, final_steps
 from failoverd.setup.install.run import Run
 from failoverd.setup.planning.plan import Secrets, host_keys_step, steps_of, with_recorded_rules
@@ -61,7 +60,7 @@ def _needed_steps(run: Run, choices: Choices) -> Sequence[Step]:
         *_access_steps(choices.cluster, run.local, servers, secrets),
         *choices.safeguards.steps,
     ]
-    needed += standby_slots.slot_steps(servers) if sets_up_keeper(run.options, draft) else []
+    needed += standby_slots.slot_steps(servers) if draft.cluster.keeper is not None else []
     needed = templates.unmet(needed, draft.cluster, servers, draft.newcomers)
     needed = templates.around(access.replacement.added_to(needed, secrets.public_key), servers)
     if len(servers) < len(draft.cluster.nodes):

@@ -12,14 +12,10 @@ from failoverd.setup.install.access import Access, choose_access
 from failoverd.setup.install.answers import gather_answers
 from failoverd.setup.install.discovery import Discovery
 from failoverd.setup.install.draft import Draft, draft_configuration
-from failoverd.setup.install.offers import (
-    accepted_keeper,
-    should_recover,
-    with_kept_slots,
-    with_requested_keeper,
-)
+from failoverd.setup.install.offers import should_recover, with_kept_slots
 from failoverd.setup.install.run import Run
 from failoverd.setup.install.safeguards import Safeguards, choose_safeguards
+from failoverd.setup.install.synchronous import with_synchronous
 from failoverd.setup.planning.plan import with_found
 from failoverd.text import they
 
@@ -53,11 +49,9 @@ def make_choices(run: Run, discovery: Discovery) -> Choices:
         )
     answers = gather_answers(run, discovery)
     draft = draft_configuration(run, discovery, answers)
-    draft = with_requested_keeper(options, dialogue, draft, servers, run.local)
+    draft = with_synchronous(run, draft, servers, answers.templates)
     access = choose_access(run, answers, draft, discovery)
     safeguards = choose_safeguards(run, answers, draft, servers, access.replacement)
     draft = replace(draft, recovers=should_recover(options, dialogue, draft))
-    if offer := accepted_keeper(options, dialogue, draft, safeguards.servers, run.local):
-        draft = draft.with_keeper(offer)
     draft = with_kept_slots(dialogue, draft, servers[0])
     return Choices(answers.templates, draft, access, safeguards)

@@ -71,9 +71,8 @@ def set_up(
     has_added = bool(discovery.newcomers)
     brought_back = bring_nodes_back(run, discovery.stopped_nodes, rejoining)
     if any(brought_back.values()) and discovery.skipped_nodes:
-        # This is still a repair, so nothing is offered.
-        chosen = replace(options, keeper=bool(options.keeper))
-        chosen = replace(chosen, auto_recovery=bool(options.auto_recovery))
+        # This is still a repair, so nothing is asked.
+        chosen = replace(options, auto_recovery=bool(options.auto_recovery))
         run = begin_run(chosen, run.dialogue, daemon)
         discovery, outcome = _set_up_hosts(run, add)
     report_skipped(run, discovery.skipped_nodes)

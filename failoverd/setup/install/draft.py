@@ -9,6 +9,7 @@ from pathlib import Path
 from failoverd.config.models import Cluster
 from failoverd.core.policy import Mode
 from failoverd.setup.editing.config_edit import read_configuration
+from failoverd.setup.editing.missing_lines import Lines
 from failoverd.setup.editing.yaml_edit import with_additions
 from failoverd.setup.hosts.findings import Found
 from failoverd.setup.install import auto_recovery, keeper
@@ -31,10 +32,12 @@ class Draft:
     exists: bool
     newcomers: Sequence[Found] = ()
     """The hosts that are added after the setup."""
-    keeper_settings: tuple[str, ...] = ()
-    """The settings that `text` has gained for the keeper."""
+    replication_settings: tuple[str, ...] = ()
+    """The settings that `text` has gained for `synchronous` and `keeper`."""
+    suggested_lines: Sequence[Lines] = ()
+    """The settings for `synchronous` and `keeper` that `cluster` has, but a template lacks."""
     stored: str = ""
-    """The text before it gained `keeper_settings` or `keeps_slots`, or "" if it has not."""
+    """The text before it gained `replication_settings` or `keeps_slots`, or "" if it has not."""
     imported: Sequence[ImportedNode] = ()
     """The nodes that the previous failover manager's files describe."""
     drops_mode: bool = False
@@ -44,9 +47,9 @@ class Draft:
     recovers: bool = False
     """Whether the settings for automatic recovery are added to `text` when it is written."""
 
-    def with_keeper(self, offer: keeper.Offer) -> Draft:
+    def with_replication(self, offer: keeper.Offer) -> Draft:
         return replace(
-            self, text=offer.text, cluster=offer.cluster, keeper_settings=offer.settings,
+            self, text=offer.text, cluster=offer.cluster, replication_settings=offer.settings,
             stored=self.text,
         )  # fmt: skip
 

@@ -7,23 +7,25 @@ import shlex
 import socket
 import statistics
 import time
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from failoverd.config.document import ConfigurationErrors
 from failoverd.config.models import Cluster, Keeper
 from failoverd.config.policy import keeper_directory
+from failoverd.config.replication import is_synchronous_written
 from failoverd.core.facts.keeper import is_keeper
+from failoverd.core.failover.sync_setting import is_in_own_format
 from failoverd.core.readiness.server_checks import SPARE_SENDERS
 from failoverd.observability.documents import Status
 from failoverd.setup.editing.config_edit import load_text
-from failoverd.setup.editing.yaml_edit import with_additions, without
+from failoverd.setup.editing.yaml_edit import flow, with_additions, without
 from failoverd.setup.hosts.findings import Member, known_addresses, streams_from
 from failoverd.setup.hosts.inspection import look_at
 from failoverd.setup.hosts.shell import SetupError, Shell
 from failoverd.setup.planning.plan import gets_application_name
-from failoverd.setup.steps.synchronous import names_keeper
+from failoverd.setup.steps.synchronous import stays_asynchronous
 from failoverd.text import listed, size, typed_size
 
 RESERVE_BYTES = 256 << 20
@@ -42,17 +44,19 @@ rm -f "$file"
 """
 
 
+class UnsafeEditError(SetupError):
+    """Raised if the operator has to write the settings by hand."""
+
+
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """A configuration with the keeper added, and what the operator should know about it."""
+    """A configuration with its kind of replication, and what the operator should know about it."""
 
     text: str
     cluster: Cluster
     settings: tuple[str, ...]
     """The added settings, one `key: value` each."""
-    explanation: str
-    costs: str
-    """The part of the explanation that is news to a cluster which already has a keeper."""
+    explanation: str = ""
 
 
 def measure_disk(local: Shell, directory: Path) -> tuple[int | None, float | None]:
@@ -105,62 +109,60 @@ def max_size_for(free_bytes: int | None) -> int:
     return min(Keeper().max_size, half - half % (1 << 30 if half >> 30 else SMALLEST_BYTES))
 
 
-def mode_in_use(servers: Sequence[Member]) -> str:
-    """Return the `synchronous` value of another host's keeper that the servers name, or ""."""
-    named = [m.name for m in servers if names_keeper(m.server.sql["synchronous"])]
-    if not named:
-        return ""
-    # Only `strict` writes the setting on standbys.
-    return "strict" if all(m.name in named for m in servers[1:]) else "managed"
+def with_keeper(text: str, name: str, mode: str, max_bytes: int) -> Offer:
+    """Return the configuration with the keeper. Raises SetupError.
 
-
-def with_keeper(text: str, name: str, mode: str, max_bytes: int) -> tuple[str, tuple[str, ...]]:
-    """Return the configuration text with the keeper, and the added settings. Raises SetupError.
-
-    `mode` is written as `synchronous` unless failoverd already manages that setting.
+    `mode` is written as `synchronous` unless the text already lets failoverd manage that setting.
     """
     cluster = load_text(text).clusters[name]
-    keys: dict[str, object] = {"synchronous": mode} if cluster.synchronous == "unmanaged" else {}
-    settings = (*(f"{k}: {mode}" for k in keys), f"keeper: {{max_size: {typed_size(max_bytes)}}}")
-    keys["keeper"] = {"max_size": typed_size(max_bytes)}
+    is_managed = is_synchronous_written(cluster) and cluster.synchronous != "unmanaged"
+    keys: dict[str, object] = {} if is_managed else {"synchronous": mode}
+    if cluster.keeper is None:
+        keys["keeper"] = {"max_size": typed_size(max_bytes)}
+    return _with_keys(text, name, keys)
+
+
+def without_keeper(text: str, name: str, mode: str) -> Offer:
+    """Return the configuration with `mode` as its `synchronous`. Raises SetupError."""
+    return _with_keys(text, name, {"synchronous": mode})
+
+
+def _with_keys(text: str, name: str, keys: Mapping[str, object]) -> Offer:
+    settings = tuple(f"{key}: {flow(value)}" for key, value in keys.items())
     edited: str | None = text
-    for key in keys.keys() & cluster.model_fields_set:
+    for key in keys.keys() & load_text(text).clusters[name].model_fields_set:
         edited = edited and without(edited, ("clusters", name, key))
     edited = edited and with_additions(edited, {"clusters": {name: keys}})
     if edited is None:
-        raise SetupError(
+        raise UnsafeEditError(
             "the configuration cannot be edited safely, for example because it uses YAML anchors."
             f"\nWrite {listed(settings)} by hand, then run: failoverd setup"
         )
     try:
-        load_text(edited)
+        return Offer(edited, load_text(edited).clusters[name], settings)
     except ConfigurationErrors as errors:
         raise SetupError("\n".join(f"{error.text}." for error in errors.messages)) from None
-    return edited, settings
 
 
-def offer_keeper(
-    text: str, name: str, servers: Sequence[Member], local: Shell, mode: str = "strict"
-) -> Offer:
+def offer_keeper(text: str, name: str, servers: Sequence[Member], local: Shell, mode: str) -> Offer:
     """Measure this host and return the offer. Raises SetupError if the keeper cannot work."""
     configuration, primary = load_text(text), servers[0]
-    directory = keeper_directory(configuration.daemon, name, Keeper())
+    written = configuration.clusters[name].keeper
+    directory = keeper_directory(configuration.daemon, name, written or Keeper())
     free_bytes, flush_s = measure_disk(local, directory)
-    max_bytes = max_size_for(free_bytes)
-    edited, settings = with_keeper(text, name, mode, max(max_bytes, SMALLEST_BYTES))
-    cluster = load_text(edited).clusters[name]
+    max_bytes = written.max_size if written else max_size_for(free_bytes)
+    offer = with_keeper(text, name, mode, max(max_bytes, SMALLEST_BYTES))
+    cluster = offer.cluster
     if max_bytes < SMALLEST_BYTES:
         raise SetupError(
             f"only {size(free_bytes or 0)} are free for {directory}.\n"
             f"Make room, or mount a disk at {directory.parent}."
         )
-    role = cluster.replication
-    if role.sslrootcert not in ("", "system") and role.sslmode not in ("disable", "prefer"):
-        authority = str(cluster.sql.sslrootcert or role.sslrootcert)
-        if local.run(f"test -e {shlex.quote(authority)}").status != 0:
+    for path, purpose in _tls_files(cluster):
+        if local.run(f"test -e {shlex.quote(path)}").status != 0:
             raise SetupError(
-                f"this host lacks {authority}, with which the keeper verifies the servers.\n"
-                f"Copy it from {primary.name}, and make it readable for everyone."
+                f"this host lacks {path}, with which the keeper {purpose}.\n"
+                f"Copy it from {primary.name}, and make it readable for failoverd."
             )
     if problems := list(server_problems(cluster, servers)):
         raise SetupError("\n".join(problems))
@@ -171,20 +173,24 @@ def offer_keeper(
         f"With the keeper{condition}, losing any one host loses no acknowledged commit"
         " (docs/keeper.md):",
         "  - Commits wait for a standby or for this host, and stall while both are away.",
-    ]
-    costs = [
         f"  - {latency_sentence(primary.name, round_trip_s, flush_s)}",
         f"  - This host may replicate, and holds up to {size(max_bytes)} of table data in"
         f" {directory}.",
     ]
-    lines += costs
-    was_unmanaged = configuration.clusters[name].synchronous == "unmanaged"
-    if was_unmanaged and (current := primary.server.sql["synchronous"]):
+    current = primary.server.sql["synchronous"]
+    if current and not is_in_own_format(current):
         lines.append(f"  - failoverd replaces synchronous_standby_names = '{current}'.")
-    lines.append(f"  - The settings are {listed(f'`{text}`' for text in settings)}.")
-    return Offer(
-        edited, cluster, settings, "\n".join([*lines, *warnings]), "\n".join([*costs, *warnings])
-    )
+    lines.append(f"  - The settings are {listed(f'`{text}`' for text in offer.settings)}.")
+    return replace(offer, explanation="\n".join([*lines, *warnings]))
+
+
+def _tls_files(cluster: Cluster) -> Iterator[tuple[str, str]]:
+    """Yield each file of the replication role that the keeper reads on this host, and its use."""
+    role = cluster.replication
+    if role.sslrootcert not in ("", "system") and role.sslmode not in ("disable", "prefer"):
+        yield str(cluster.sql.sslrootcert or role.sslrootcert), "verifies the servers"
+    if role.sslmode != "disable":
+        yield from ((path, "logs in") for path in (role.sslcert, role.sslkey) if path)
 
 
 def server_problems(cluster: Cluster, servers: Sequence[Member]) -> Iterator[str]:
@@ -219,12 +225,13 @@ def commit_warnings(cluster: Cluster, servers: Sequence[Member]) -> Iterator[str
             reasons.setdefault(standby.name, f"does not stream from {primary.name}")
         yield from _replay_warnings(cluster, standby, is_candidate=standby.name not in reasons)
     reasons.pop(primary.name, None)
-    if reasons and len(cluster.nodes) - 1 - len(reasons) < cluster.synchronous_count:
+    unusable = listed(f"{node} {reason}" for node, reason in reasons.items())
+    if reasons and stays_asynchronous(cluster, cluster.nodes.keys() - {primary.name}):
+        yield f"WARNING: {unusable}, so no failover is possible, and commits stay asynchronous."
+    elif reasons and len(cluster.nodes) - 1 - len(reasons) < cluster.synchronous_count:
         yield (
-            f"WARNING: {listed(f'{node} {reason}' for node, reason in reasons.items())}, so commits"
-            " will depend on the keeper, and a failover may be impossible."
-            + " Commits will stall while this host is down."
-            * (cluster.synchronous == "strict")
+            f"WARNING: {unusable}, so commits will depend on the keeper, and a failover may be"
+            " impossible. Commits will stall while this host is down."
         )
     if (level := primary.server.sql["synchronous_commit"]) not in ("on", "remote_write"):
         effect = "commits wait for no receiver, and a failover can still lose them"

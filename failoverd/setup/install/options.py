@@ -35,7 +35,7 @@ class Options:
     health_port: int | None = None
     """The port for load balancer health checks on each database host, if one was given."""
     keeper: bool | None = None
-    """Whether to add the keeper, or None if no flag was given."""
+    """Whether to add the keeper, or None to add it where the default applies."""
     templated: Sequence[str] = ()
     """The files that `--templated` names."""
 

@@ -28,8 +28,8 @@ def final_steps(draft: Draft, local: Shell, earlier: Sequence[Step], *, starts: 
         final.append(step.routine(path))
     else:
         if draft.stored:
-            what = "the keeper" if draft.keeper_settings else "logical slots"
-            lines = [f"{path}: {what} for cluster {draft.name}", *draft.keeper_settings]
+            what = "synchronous replication" if draft.replication_settings else "logical slots"
+            lines = [f"{path}: {what} for cluster {draft.name}", *draft.replication_settings]
             lines += [logical_slots.SETTING] if draft.keeps_slots else []
             final.append(steps.edited_file("\n".join(lines), path, draft.stored, draft.text))
         if text != draft.text:

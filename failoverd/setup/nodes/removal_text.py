@@ -9,6 +9,7 @@ from failoverd.setup.health import balancer_text
 from failoverd.setup.hosts.findings import Found, streams_from
 from failoverd.setup.hosts.shell import SetupError
 from failoverd.setup.nodes.removal import Removal, daemon_manages_synchronous, followers_of
+from failoverd.setup.steps.synchronous import stays_asynchronous
 
 
 def effect_on_applications(removal: Removal, *, stops_server: bool) -> str:
@@ -42,7 +43,10 @@ def consequences(removal: Removal) -> Iterator[str]:
             " that a commit waits for."
         )
         yield f"Commits will no longer wait for {name}.{lowers * (cluster.synchronous != 'strict')}"
-    if cluster.keeper is not None and not any(
+    standbys = cluster.nodes.keys() - {name, removal.members[0].name}
+    if daemon_manages_synchronous(removal) and stays_asynchronous(cluster, standbys):
+        yield "Commits will be asynchronous, because no standby that could be promoted remains."
+    elif cluster.keeper is not None and not any(
         streams_from(member, removal.members[0]) and cluster.nodes[member.name].priority != "never"
         for member in removal.members[1:]
     ):

@@ -20,6 +20,7 @@ from failoverd.config.grants import (
 )
 from failoverd.config.models import Cluster, Configuration, Node, Postgres
 from failoverd.config.policy import USUAL_PASSWORD_FILE, node_settings, with_installations
+from failoverd.config.replication import is_synchronous_written
 from failoverd.config.section import Ssh
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import Installation
@@ -36,6 +37,7 @@ from failoverd.setup.steps.standby_slots import earlier_limit_steps
 from failoverd.setup.steps.start_gate import StartGate
 from failoverd.setup.steps.step_kinds import Kind
 from failoverd.setup.steps.steps import Step
+from failoverd.setup.steps.synchronous import note_steps
 from failoverd.text import hba_rule, visible
 
 USUAL_FOLDER = str(USUAL_PASSWORD_FILE.parent)
@@ -300,6 +302,8 @@ def _role_steps(cluster: Cluster, primary: Member, secrets: Secrets) -> Iterator
     has_role = secrets.password or cluster.sql.user in primary.server.sql["passwords"]
     if has_role and cluster.synchronous != "unmanaged":
         yield from steps.synchronous_privileges(primary, cluster.sql.user)
+    if has_role and is_synchronous_written(cluster):
+        yield from note_steps(primary, cluster.sql.user, cluster.synchronous)
     if secrets.replication_password:
         user = cluster.replication.user
         secret = password_verifier(primary, user, secrets.replication_password, "replication")

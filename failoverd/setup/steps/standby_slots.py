@@ -58,14 +58,14 @@ def _record_step(member: Member, limit_mb: int) -> Step:
     ).routine("a record of the slot limit")
 
 
-def slot_warnings(servers: Sequence[Member], *, has_run_steps: bool) -> Iterator[str]:
+def slot_warnings(servers: Sequence[Member]) -> Iterator[str]:
     """Yield a warning for each standby that is left without a slot."""
     for standby, obstacle in _without_slot(servers):
-        if obstacle or not has_run_steps:
+        if obstacle:
             yield (
                 f"WARNING: {standby.name} has no replication slot. If it is away together with the"
-                " keeper, the primary may remove WAL that both lack.\nTo give it one"
-                f"{obstacle and f', {obstacle}, then run'}: failoverd setup --keeper"
+                " keeper, the primary may remove WAL that both lack.\nTo give it one,"
+                f" {obstacle}, then run: failoverd setup"
             )
 
 

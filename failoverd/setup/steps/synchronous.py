@@ -2,6 +2,9 @@
 
 `remove` never lowers the number of standbys that a commit waits for. `--undo` clears a value that
 failoverd wrote, because without the daemon nobody would drop a lost standby from it.
+
+The value does not show whether `synchronous` is `managed` or `strict`. Setup notes that in a
+comment on the monitoring role, for the host that replaces a lost monitor.
 """
 
 from __future__ import annotations
@@ -18,10 +21,29 @@ from failoverd.core.failover.sync_setting import is_in_own_format, strict_receiv
 from failoverd.setup.hosts.findings import Member
 from failoverd.setup.hosts.shell import SetupError
 from failoverd.setup.steps.step_kinds import Kind
-from failoverd.setup.steps.steps import RELOAD, Step, server_arguments, sql_step
+from failoverd.setup.steps.steps import RELOAD, UNWAITED, Step, server_arguments, sql_step
 from failoverd.text import shell_word, sql_identifier, sql_literal
 
 SETTING = "synchronous_standby_names"
+_NOTE = "failoverd synchronous: "
+
+
+def noted_mode(member: Member) -> str:
+    """Return the `synchronous` value that setup last saw, or "" for `unmanaged` or if unknown."""
+    note = member.server.sql.get("synchronous_note")
+    return next((mode for mode in ("managed", "strict") if note == f"{_NOTE}{mode}"), "")
+
+
+def note_steps(primary: Member, user: str, mode: str) -> Iterator[Step]:
+    """Yield the step that notes `synchronous`. It goes with the role, and spares other comments."""
+    note = "null" if mode == "unmanaged" else sql_literal(f"{_NOTE}{mode}")
+    if mode != "unmanaged" or noted_mode(primary):
+        comment = f"shobj_description(to_regrole({sql_literal(sql_identifier(user))}), 'pg_authid')"
+        yield sql_step(
+            primary, f"a comment on the role {user}, which notes `synchronous: {mode}`",
+            f"select {comment} is not distinct from {note} or {comment} !~ '^{_NOTE}'",
+            f"comment on role {sql_identifier(user)} is {note};", session_options=UNWAITED,
+        ).routine(f"the role {user}")  # fmt: skip
 
 
 def names_keeper(setting: str) -> bool:
@@ -108,6 +130,12 @@ def refuse_if_commits_would_hang(
 def possible_receivers(cluster: Cluster, daemon: Daemon, primary: Member) -> frozenset[str]:
     """Return the nodes, and possibly KEEPER, that the configuration lets commits wait for."""
     return strict_receivers(to_policy(cluster, daemon), NodeName(primary.name))
+
+
+def stays_asynchronous(cluster: Cluster, standbys: Collection[str]) -> bool:
+    """Return whether `managed` lets commits wait for nobody, as no standby could be promoted."""
+    can_promote = any(cluster.nodes[node].priority != "never" for node in standbys)
+    return cluster.synchronous == "managed" and not can_promote
 
 
 def _waits_for_replay(primary: Member) -> bool:

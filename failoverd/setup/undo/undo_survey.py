@@ -17,7 +17,12 @@ from failoverd.setup.record.record import Record
 from failoverd.setup.record.record_scope import scope_of
 from failoverd.setup.steps.standby_slots import LIMIT_RECORD
 from failoverd.setup.steps.steps import KEEPER_RULE, Step
-from failoverd.setup.steps.synchronous import SETTING, clearing_step, is_only_the_daemons
+from failoverd.setup.steps.synchronous import (
+    SETTING,
+    clearing_step,
+    is_only_the_daemons,
+    noted_mode,
+)
 from failoverd.text import listed, shell_word, sql_literal
 
 _SERVER_ARGUMENTS = ("data_dir", "bin_dir", "socket_dir", "owner", "superuser", "state_dir")
@@ -183,6 +188,7 @@ class Survey:
         """Yield a step for each synchronous_standby_names that failoverd wrote, primaries first."""
         values = {target: _synchronous_value(host) for target, host in self.hosts.items()}
         marked = {self.clusters.get(t) for t, value in values.items() if is_only_the_daemons(value)}
+        marked |= {self.clusters.get(t) for t, h in self.hosts.items() if noted_mode(h.member)}
         for target in sorted(self.hosts, key=lambda target: target not in self.primaries):
             is_managed = self.clusters.get(target) in self.managed | marked
             member = self.hosts[target].member

@@ -289,7 +289,7 @@ def _version_steps(cluster: Cluster, primary: Member) -> Iterator[Step]:
             primary, f"grant {', '.join(roles)} to {user}", f"select {' and '.join(tests)}",
             f"GRANT {', '.join(roles)} TO {sql_identifier(user)};", session_options=UNWAITED,
         ).routine(f"the role {user}")  # fmt: skip
-    if cluster.synchronous == "strict":
+    if cluster.synchronous != "unmanaged":
         # The daemon would set this only after the admission.
         yield sql_step(
             primary, f"{SETTING}, so that no commit is asynchronous",

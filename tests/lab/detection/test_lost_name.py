@@ -10,7 +10,7 @@ import time
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S
-from tests.lab.harness.clusters.installed import InstalledCluster
+from tests.lab.harness.clusters.installed import InstalledCluster, kept_asynchronous
 from tests.lab.harness.faults.host_names import DOMAIN, name_servers, publish_names
 from tests.lab.harness.hosts.powered import DebianServer
 
@@ -39,9 +39,10 @@ def install_by_name(lab, *options, standbys=1):
     cluster.create_cluster()
     cluster.prepare_login()
     names = name_servers(cluster)
-    cluster.monitor.failoverd(
-        "setup", "--yes", "--applications", "direct", *options, *names, timeout_s=300
-    )
+    with kept_asynchronous(cluster.servers[-1]):
+        cluster.monitor.failoverd(
+            "setup", "--yes", "--applications", "direct", *options, *names, timeout_s=300
+        )
     cluster.start_clients()
     cluster.wait_until_protected()
     return cluster

@@ -16,9 +16,7 @@ from tests.lab.harness.operators.safeguards import postmaster_pid
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
 
-DIRECT, YES, NO = "1", "y", "n"
-MOST_LOST_S = 10
-"""The limit that setup states when it offers automatic recovery."""
+DIRECT, ENTER, YES = "1", "", "y"
 SESSION_LIFETIME_S = 5
 RECOVERS_WITHIN_S = 45
 
@@ -32,7 +30,7 @@ def first_cluster(lab, kind=PackagedCluster):
 def set_up(cluster, names, **client_settings):
     cluster.monitor.run(
         ["script", "-qefc", f"failoverd setup {' '.join(names)}", "/dev/null"],
-        input=f"{DIRECT}\n{YES}\n{NO}\n{YES}\n",
+        input=f"{DIRECT}\n{ENTER}\n{YES}\n",
         timeout_s=300,
     )
     cluster.start_clients(**client_settings)
@@ -49,17 +47,9 @@ def wait_until_a_lost_host_is_covered(cluster):
 
 
 def assert_report_agrees_with_the_clients(cluster, cut_at):
-    """Replication is asynchronous, so the last commits may be lost, but not silently."""
-    cluster.wait_until(
-        lambda: reports_since(cluster, cut_at)[0]["loss_unverified"],
-        RECOVERY_S,
-        "the loss is measured",
-    )
+    cluster.assert_nothing_lost()
     (report,) = reports_since(cluster, cut_at)
-    clients = (cluster.ledger, cluster.second_client)
-    lost = [commit for client in clients for commit in cluster.lost_commits(client)]
-    assert [commit for commit in lost if commit.at < cut_at - MOST_LOST_S] == []
-    records = ClientRecords([client.commits for client in clients], lost)
+    records = ClientRecords([client.commits for client in cluster.clients], [])
     # The count of diverged commits includes those of pgbench, which keeps no record.
     assert list(false_figures([{**report, "divergences": []}], records)) == []
 
@@ -86,16 +76,13 @@ def test_first_cluster_recovers_from_a_plain_kill_and_then_from_a_deleted_machin
     cluster.assert_nothing_lost()
     wait_until_a_lost_host_is_covered(cluster)
 
-    deleted_at = time.time()
     cluster.power_off(pg2)
     publish_names(cluster, [pg1])
     cluster.wait_until(lambda: cluster.primary is pg1, RECOVERS_WITHIN_S, "pg1 takes over")
     wait_for_pgbench(cluster)
     assert pg1.sql(IS_BALANCED) == "t"
     cluster.assert_never_two_primaries()
-    clients = (cluster.ledger, cluster.second_client)
-    lost = [commit for client in clients for commit in cluster.lost_commits(client)]
-    assert [commit for commit in lost if commit.at < deleted_at - MOST_LOST_S] == []
+    cluster.assert_nothing_lost()
 
 
 @pytest.mark.parametrize(

@@ -61,12 +61,12 @@ def test_packaged_keeper_runs_under_both_units_and_undo_releases_commits(lab, tm
     monitor.path("/root/failoverd.deb").write_bytes((tmp_path / package).read_bytes())
     monitor.run(["dpkg", "--install", "/root/failoverd.deb"], timeout_s=180)
     cluster.repeat_setup("--no-auto-recovery")
-    assert "ms longer: a round trip" in cluster.setup_output
     assert (cluster.has_keeper, KEEPER_RULE in rules(pg1)) == (False, False)
     cluster.start_clients()
 
     postmasters = [server.postmaster.pid for server in cluster.servers]
     cluster.repeat_setup("--keeper")
+    assert "ms longer: a round trip" in cluster.setup_output
     cluster.wait_until_protected()
     assert [server.postmaster.pid for server in cluster.servers] == postmasters
     assert all(KEEPER_RULE in rules(server) for server in cluster.servers)

@@ -33,7 +33,7 @@ def test_readme_leads_from_one_server_to_an_explained_failover(lab):
     outputs = {}
     for block in blocks("lab"):
         if block.how == "answers":
-            done = operator.answers(block.text, DIRECT, ENTER, ENTER, GO_ON)
+            done = operator.answers(block.text, DIRECT, ENTER, GO_ON)
         else:
             done = operator.types(block.text, operator.host(block.how) if block.how else None)
         outputs[block.text.split()[1]] = done.stdout

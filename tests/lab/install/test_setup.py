@@ -61,7 +61,7 @@ def test_setup_leads_to_a_passing_check_and_undo_removes_everything(lab, hosts, 
         operator.types("systemctl stop postgresql@15-main", pg1)
         start = "pg_ctlcluster --skip-systemctl-redirect 15 main start >/dev/null 2>&1 </dev/null"
         assert operator.types(start, pg1).returncode == 0
-    done = operator.answers(SETUP, DIRECT, ENTER, ENTER, YES)
+    done = operator.answers(SETUP, DIRECT, ENTER, YES)
     written(lab.directory, "setup.txt", done.stdout)
     assert done.returncode == 0, done.stdout
     assert warnings(done.stdout) == expected, done.stdout
@@ -93,7 +93,7 @@ def test_setup_leads_to_a_passing_check_and_undo_removes_everything(lab, hosts, 
 def test_existing_installation_gets_gate_and_settings_only_on_request(lab):
     operator = Newcomer(lab, hosts=FreshUnit)
     pg1 = operator.host("pg1")
-    first = operator.answers(f"{SETUP.strip()} --no-start-gate", DIRECT, NO, NO, YES)
+    first = operator.answers(f"{SETUP.strip()} --no-start-gate", DIRECT, NO, YES)
     assert {"start_gate", "not_covered"} <= warnings(first.stdout), first.stdout
     before = operator.types(f"sed -i '1i # ours' {CONFIG}; cat {CONFIG}").stdout
     program = "$(find /usr/local /opt -name failoverd-host)"

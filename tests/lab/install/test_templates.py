@@ -53,7 +53,7 @@ def test_no_command_edits_either_file_from_first_setup_to_undo(lab, kind):
     documented = block("automation.md", "--templated", __file__)
     assert MONITORING in operator.runs(documented, 1)
     lines = team.is_refused(f"{documented.removeprefix('failoverd')} --health-port 8008")
-    rules = {MONITORING, *map(replication_rule, (1, 2)), *map(health_rule, (1, 2))}
+    rules = {MONITORING, KEEPER, *map(replication_rule, (1, 2)), *map(health_rule, (1, 2))}
     assert (rules_in(lines), lines[0]["place"]) == ({"pg1": rules}, REJECT)
     assert (our_files(pg1), pg1.sql(ROLES), list(lab.monitor.etc.iterdir())) == ([], "", [])
     team.adopt(lines, [pg1])
@@ -62,11 +62,6 @@ def test_no_command_edits_either_file_from_first_setup_to_undo(lab, kind):
     wait_for_standbys(operator, "pg2")
     team.runs("setup")  # This reloads pg2.
     assert not team.runs("setup")["changed"]
-
-    lines = team.is_refused("setup --keeper")
-    assert rules_in(lines) == {"pg1 pg2": {KEEPER}}
-    team.adopt(lines, [pg1, pg2])
-    team.runs("setup --keeper")
 
     # The template comes first, and its handler reloads the daemon.
     if kind is DebianServer:

@@ -318,7 +318,7 @@ def health_statuses(cluster):
 
 def test_new_cluster_is_downgraded_in_epoch_0_and_again_with_the_old_journal(lab):
     cluster = installed(lab, debian_package())
-    set_up(cluster, "--health-port 8008")
+    set_up(cluster, "--health-port 8008 --no-keeper")
     cluster.reconfigure(SYNCHRONOUS)
     start_load(cluster)
     (epoch_file,) = (cluster.primary.home / ".failoverd").glob("*.epoch")

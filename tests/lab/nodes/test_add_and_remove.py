@@ -107,9 +107,9 @@ def test_setup_creates_standby_in_place_of_default_cluster_only_after_a_question
 
     setup = "failoverd setup --applications direct --health-port 8008 pg1 pg2"
     assert "failoverd add pg2 --move-aside" in operator.runs(f"{setup} --yes", 1)
-    assert "Nothing was done" in operator.checked(operator.answers(setup, NO, YES, NO), 1)
+    assert "Nothing was done" in operator.checked(operator.answers(setup, YES, NO), 1)
     assert ((pg2.data / "global/pg_control").read_bytes()[:8], our_files(pg2)) == (control, [])
-    output = operator.checked(operator.answers(setup, NO, YES, YES))
+    output = operator.checked(operator.answers(setup, YES, YES))
     assert "FAIL" not in output
     plan, _, rest = output.partition("Continue?")
     assert ("health check responder" in plan, "Continue?" in rest) == (True, False)

@@ -96,7 +96,7 @@ def test_answer_for_a_balancer_ends_in_a_passing_check_that_notices_a_lost_strea
     pretend_old_systemd(pg2)
     cluster.prepare_login()
     terminal = ["script", "-qefc", "failoverd setup pg1 pg2", "/dev/null"]
-    done = monitor.run(terminal, input="4\ny\nn\ny\n", check=False, timeout_s=300)
+    done = monitor.run(terminal, input="4\ny\ny\n", check=False, timeout_s=300)
     (lab.directory / "setup.txt").write_text(done.stdout)
     assert (done.returncode, "on-marked-down shutdown-sessions" in done.stdout) == (0, True), done
     assert len([line for line in done.stdout.splitlines() if line[:4] != "    "]) <= 50, done.stdout

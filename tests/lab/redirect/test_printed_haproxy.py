@@ -60,7 +60,7 @@ def test_printed_configuration_follows_switchovers_and_changes_of_nodes(lab):
     pg1, _, pg3 = lab.servers
     proxy = lab.connected(Host("proxy", "192.0.2.51", lab.directory / "proxy"))
 
-    output = answer(operator, "setup pg1 pg2", BALANCER, *[YES] * 3)
+    output = answer(operator, "setup pg1 pg2", BALANCER, YES, YES)
     assert_plans(output, 16)
     assert "The keeper acknowledges commits on pg1." in output
     assert not re.search("Checked on|: valid|checked by", output)

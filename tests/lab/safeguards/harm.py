@@ -231,14 +231,15 @@ def _run_setup(lab: Lab, condition: Condition) -> None:
     for name in ("id_ed25519", "id_ed25519.pub", "known_hosts"):
         (monitor.etc / name).unlink()
     command = [*python_tree.failoverd_command(), "setup", "--yes", "--applications", "direct"]
-    command += [server.name for server in lab.servers]
+    command += ["--no-keeper", *(server.name for server in lab.servers)]
     result = monitor.run(command, check=False, timeout_s=300, env=python_tree.ENVIRONMENT)
     (lab.directory / "setup.txt").write_text(result.stdout + result.stderr)
     file = monitor.etc / "config.yaml"
     # Setup exits with 1 if a readiness check fails, which is the purpose of some preparations.
     is_prepared = condition.prepare is not nothing and file.exists()
     assert result.returncode == 0 or is_prepared, result.stdout + result.stderr
-    changes = {"clusters": {CLUSTER: condition.sections}, "daemon": DAEMON_SECTION}
+    sections = {"synchronous": "unmanaged", **condition.sections}
+    changes = {"clusters": {CLUSTER: sections}, "daemon": DAEMON_SECTION}
     file.write_text(yaml.safe_dump(merged(yaml.safe_load(file.read_text()), changes)))
     with (monitor.etc / "known_hosts").open("a") as trusted:
         trusted.write(known_hosts)

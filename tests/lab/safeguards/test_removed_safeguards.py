@@ -61,7 +61,7 @@ def wait_until_well(cluster):
 
 
 def test_primary_whose_units_were_purged_does_not_return_as_a_second_primary(lab):
-    cluster = InstalledCluster.build(lab)
+    cluster = InstalledCluster.build(lab, defaults=True)
     old = cluster.primary
     old.run(["sh", "-ec", PURGE])
     cluster.wait_until(

@@ -41,7 +41,7 @@ def survive_in_turn(cluster, scenarios) -> None:
 
 
 def test_cluster_survives_isolation_monitor_loss_and_a_power_cut(lab):
-    survive_in_turn(build(lab), [SCENARIOS[number - 1] for number in IN_EVERY_RUN])
+    survive_in_turn(build(lab, defaults=True), [SCENARIOS[number - 1] for number in IN_EVERY_RUN])
 
 
 @pytest.mark.campaign

@@ -32,7 +32,7 @@ ALERT_OF_A_BUSY_MACHINE = "FailoverdLoopLate"
 
 
 def test_reboot_of_the_primarys_host_is_a_switchover_that_loses_nothing(lab):
-    cluster = InstalledCluster.build(lab)
+    cluster = InstalledCluster.build(lab, defaults=True)
     reboot_primary(cluster, Shutdown.SCHEDULED_NOW)
     assert "shut down" in cluster.monitor.failoverd("history").stdout
     report = cluster.monitor.failoverd("report").stdout

@@ -118,9 +118,6 @@ class InstalledCluster(BootedCluster):
             with kept_asynchronous(standby):
                 self._set_up(options)
             self.monitor.failoverd("check", check=False)  # The daemon forgets the standby's value.
-        elif is_first and self.has_defaults:
-            self._set_up([*options, "--keeper"])
-            self.reconfigure({"synchronous": "managed"})
         else:
             self._set_up(options)
 

@@ -66,10 +66,16 @@ class Growing(Newcomer):
         return output
 
     def sets_up(self, *hosts: str, options: str = "", more: str = "") -> None:
-        """Run `failoverd setup`, append `more` to the cluster's section, and start the daemon."""
-        self.runs(f"failoverd setup --yes --applications direct {options} {' '.join(hosts)}")
-        if more:
-            self.config.write_text(self.config.read_text() + more)
+        """Run `failoverd setup`, append `more` to the cluster's section, and start the daemon.
+
+        Replication is asynchronous unless `more` sets `synchronous`.
+        """
+        self.runs(
+            f"failoverd setup --yes --applications direct --no-keeper {options} {' '.join(hosts)}"
+        )
+        own = "" if "synchronous:" in more else "    synchronous: unmanaged\n"
+        text = self.config.read_text().replace("    synchronous: managed\n", own)
+        self.config.write_text(text + more)
         if isinstance(self.monitor, ServiceMonitor):
             self.runs("failoverd reload")
         else:

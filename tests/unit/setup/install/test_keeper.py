@@ -1,14 +1,18 @@
-"""`setup` offers the keeper with measured costs, and never adds it silently."""
+"""`setup` makes a cluster synchronous, with the keeper where one can run, and states the cost."""
 
 from __future__ import annotations
 
-import io
+import re
 import socket
 from dataclasses import replace
 
 import pytest
+import yaml
 
+from failoverd.cli.context import Context
+from failoverd.cli.daemon_link import Link
 from failoverd.setup.editing.config_edit import load_text
+from failoverd.setup.editing.templates import Templates
 from failoverd.setup.execution.installed import Installed
 from failoverd.setup.hosts.shell import SetupError, Shell
 from failoverd.setup.install import keeper, offers
@@ -17,6 +21,8 @@ from failoverd.setup.install.draft import Draft
 from failoverd.setup.install.options import Options
 from failoverd.setup.install.own_host import final_steps
 from failoverd.setup.install.replacement import Replacement
+from failoverd.setup.install.run import begin_run
+from failoverd.setup.install.synchronous import with_synchronous
 from failoverd.setup.planning.plan import steps_of, with_found
 from failoverd.setup.steps import steps
 from failoverd.setup.steps.step_kinds import Kind
@@ -33,13 +39,11 @@ clusters:
 """
 THREE = PAIR.replace("    replication", "      pg3: {host: 127.0.0.3}\n    replication")
 WITH_KEEPER = f"{PAIR}    synchronous: strict\n    keeper: {{}}\n"
+UNMANAGED = f"{PAIR}    synchronous: unmanaged\n"
 NAMED = {"synchronous": 'ANY 1 ("pg2", "failoverd_keeper_0123abcd")'}
+OWN = {"synchronous": 'ANY 1 ("pg2")'}
+ETCD = "leadership: {kind: etcd, endpoints: ['http://127.0.0.1:2379']}"
 RULE = 'host replication "copier" 192.0.2.1/32 scram-sha-256'
-
-
-class Terminal(io.StringIO):
-    def isatty(self):
-        return True
 
 
 def cluster_of(text):
@@ -64,57 +68,127 @@ def listening():
 
 
 @pytest.fixture
-def decide(tmp_path, listening, monkeypatch):
-    """Provide a function that returns the draft after setup's decisions about the keeper."""
+def decide(tmp_path, listening):
+    """Provide a function that returns the draft after setup has chosen the kind of replication."""
 
-    def decide(
-        text=PAIR, typed="", sql=(), *, exists=True, is_asked_before=False, found=list, **flags
-    ):
-        monkeypatch.setattr("sys.stdin", Terminal(typed))
-        text, file = f"daemon: {{state_dir: {tmp_path}/state}}\n{text}", tmp_path / "config.yaml"
-        file.write_text(text)
-        options, servers = Options((), file, **flags), found(listening(*sql))
-        dialogue = Dialogue(options, print)
-        if is_asked_before:  # The input ends at that question, and a terminal says so only once.
-            monkeypatch.setattr("sys.stdin", Terminal(""))
-            dialogue.ask("Recover automatically?", default=True)
-            monkeypatch.setattr("sys.stdin", Terminal(typed))
+    def decide(text=PAIR, sql=(), *, exists=True, found=list, daemon="", templated=(), **flags):
+        text = f"daemon: {{state_dir: {tmp_path}/state, {daemon}}}\n{text}"
+        (file := tmp_path / "config.yaml").write_text(text)
+        options, link = Options((), file, **flags), Link(Context(None, f"{tmp_path}/socket", None))
+        run = begin_run(options, Dialogue(options, print), link)
         draft = Draft(file, text, "main", cluster_of(text), exists)
-        draft = offers.with_requested_keeper(options, dialogue, draft, servers, Shell(""))
-        offer = offers.accepted_keeper(options, dialogue, draft, servers, Shell(""))
-        return draft.with_keeper(offer) if offer else draft
+        return with_synchronous(run, draft, found(listening(*sql)), Templates(templated, file))
 
     return decide
 
 
-def with_gates(servers):
-    return [replace(s, host=replace(s.host, has_start_gate=True)) for s in servers]
+def written_keys(draft):
+    """Return the value of `synchronous` in the draft's text, and whether that has a keeper."""
+    section = yaml.safe_load(draft.text)["clusters"]["main"]
+    return section.get("synchronous"), section.get("keeper") is not None
+
+
+def with_third(servers):
+    third = replace(servers[1].server, sql={**servers[1].server.sql, "own_name": "pg3"})
+    return [*servers, replace(servers[1], name="pg3", server=third)]
+
+
+def on_this_host(servers):
+    host = servers[1].host
+    return [servers[0], replace(servers[1], host=replace(host, addresses=("192.0.2.1",)))]
+
+
+def noted(mode, sql):
+    return {**sql, "synchronous_note": f"failoverd synchronous: {mode}"}
+
+
+@pytest.mark.parametrize("exists", [False, True])
+@pytest.mark.parametrize(
+    ("text", "found"),
+    [(PAIR, list), (THREE, with_third), (re.sub(".*pg2.*\n", "", PAIR), lambda all_: all_[:1])],
+)
+def test_any_number_of_nodes_gets_managed_with_the_keeper(decide, capsys, text, found, exists):
+    assert written_keys(decide(text, found=found, exists=exists)) == ("managed", True)
+    assert "ms longer: a round trip to pg1" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
-    ("text", "options", "typed", "is_shown", "is_added"),
+    ("written", "options", "expected"),
     [
-        (PAIR, {}, "y\n", True, True),
-        (PAIR, {}, "\n", True, False),
-        (PAIR, {}, "", True, False),
-        (PAIR, {"yes": True}, "y\n", True, False),
-        (PAIR, {"yes": True, "exists": False}, "", True, False),
-        (PAIR, {"yes": True, "keeper": True}, "", True, True),
-        (PAIR, {"keeper": False}, "y\n", False, False),
-        (PAIR, {"is_asked_before": True}, "y\n", True, False),
-        (PAIR, {"start_gate": True}, "y\n", True, True),
-        (PAIR, {"start_gate": True, "yes": True}, "y\n", False, False),
-        (PAIR, {"start_gate": True, "found": with_gates}, "y\n", False, False),
-        (PAIR, {"found": lambda servers: servers[:1]}, "y\n", False, False),
-        (THREE, {}, "y\n", False, False),
-        (THREE, {"keeper": True}, "", True, True),
-        (WITH_KEEPER, {"keeper": True}, "y\n", False, False),
+        ("synchronous: unmanaged", {}, ("unmanaged", False)),
+        ("synchronous: managed", {}, ("managed", False)),
+        ("synchronous: strict", {"keeper": False}, ("strict", False)),
+        ("keeper: null", {}, ("managed", False)),
+        ("", {"keeper": False}, ("managed", False)),
+        ("", {"keeper": True}, ("strict", True)),
+        ("synchronous: managed", {"keeper": True}, ("managed", True)),
     ],
 )
-def test_keeper_is_added_only_on_request(decide, capsys, text, options, typed, is_shown, is_added):
-    draft = decide(text, typed, **options)
-    assert ("ms longer: a round trip" in capsys.readouterr().out) == is_shown
-    assert bool(draft.keeper_settings) == is_added
+def test_written_keys_and_options_override_the_default(decide, written, options, expected):
+    draft = decide(f"{PAIR}    {written}\n", **options)
+    assert (written_keys(draft), written in draft.text) == (expected, True)
+
+
+@pytest.mark.parametrize(
+    ("text", "arguments", "reason"),
+    [
+        (PAIR, {"daemon": ETCD}, "does not work with several daemons"),
+        (f"{PAIR}    failover: {{salvage: false}}\n", {}, "hands over its WAL by salvage"),
+        (PAIR, {"sql": ({}, {"max_wal_senders": 1})}, "leaves none for the keeper"),
+        (PAIR, {"found": on_this_host}, "on the host of pg2"),
+        (PAIR.replace("n}", "n, sslcert: /absent.crt, sslkey: /absent.key}"), {}, "/absent.crt"),
+    ],
+)
+def test_standbys_alone_acknowledge_where_no_keeper_can_run(
+    decide, capsys, text, arguments, reason
+):
+    assert written_keys(decide(text, **arguments)) == ("managed", False)
+    assert reason in capsys.readouterr().out
+
+
+def test_plan_says_that_commits_do_not_wait_without_a_candidate(decide, capsys):
+    decide(PAIR.replace("0.2}", "0.2, priority: never}"))
+    assert "commits stay asynchronous" in capsys.readouterr().out
+
+
+def test_cost_without_a_keeper_is_the_standbys_flush_lag(decide, capsys):
+    decide(sql=({"flush_lag_s": 0.0015},), keeper=False)
+    assert "about 1.50 ms longer: a round trip to a standby" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        ({"synchronous": "pg2"},),
+        (OWN,),
+        ({}, {"synchronous": "pg1"}),
+        (noted("managed", {"synchronous": "FIRST 1 (pg2)"}),),
+        ({"synchronous_commit": "remote_apply"}, {"apply_delay": "1h"}),
+    ],
+)
+def test_own_setting_or_a_wait_for_delayed_replay_prevents_the_default(decide, sql):
+    assert written_keys(decide(sql=sql, exists=False)) == ("unmanaged", False)
+    assert written_keys(decide(sql=sql)) == (None, False)
+    assert written_keys(decide(sql=sql, keeper=True)) == ("strict", True)
+
+
+def test_cluster_is_not_converted_while_a_node_is_away(decide):
+    assert written_keys(decide(THREE)) == (None, False)
+
+
+def test_templated_configuration_is_not_edited_and_gets_its_lines(decide):
+    draft = decide(templated=["config.yaml"])
+    assert (written_keys(draft), draft.stored) == ((None, False), "")
+    assert [line.add[0].partition(":")[0] for line in draft.suggested_lines] == [
+        "synchronous",
+        "keeper",
+    ]
+
+
+def test_file_that_cannot_be_edited_does_not_fail_the_setup(decide, capsys):
+    text = PAIR.replace("main:", "main: &both") + "  other: {<<: *both, nodes: {a: {host: a}}}\n"
+    assert written_keys(decide(text, cluster="main")) == (None, False)
+    assert "Write synchronous: managed and keeper: " in capsys.readouterr().out
 
 
 def test_keeper_and_automatic_recovery_are_both_written_and_undone(decide):
@@ -137,16 +211,14 @@ def test_keeper_and_automatic_recovery_are_both_written_and_undone(decide):
     ],
 )
 def test_strict_is_written_unless_the_setting_is_managed_already(written, expected):
-    text, _ = keeper.with_keeper(PAIR + written, "main", "strict", 3 * GB)
+    text = keeper.with_keeper(PAIR + written, "main", "strict", 3 * GB).text
     assert text == f"{PAIR}    synchronous: {expected}\n    keeper: {{max_size: 3GB}}\n"
 
 
-def test_keeper_is_refused_or_not_offered_without_salvage(decide, capsys):
+def test_requested_keeper_is_refused_without_salvage(decide):
     text = f"{PAIR}    failover: {{salvage: false}}\n"
     with pytest.raises(SetupError, match=r"cannot add the keeper: .*salvage: true.*\nNothing was"):
         decide(text, keeper=True)
-    assert decide(text, "y\n").cluster.keeper is None
-    assert "is not offered: the keeper hands over" in capsys.readouterr().out
 
 
 def test_keeper_is_refused_with_several_daemons():
@@ -169,8 +241,11 @@ def test_max_size_is_at_most_half_of_the_usable_space(free, expected):
     assert keeper.max_size_for(free) == expected
 
 
-def test_nearly_full_disk_is_refused(decide, monkeypatch):
+def test_small_disk_gives_a_smaller_keeper_or_none_unless_one_is_requested(decide, monkeypatch):
+    monkeypatch.setattr(keeper, "measure_disk", lambda *_: (GB, 0.001))
+    assert decide().cluster.keeper.max_size == 384 * MB
     monkeypatch.setattr(keeper, "measure_disk", lambda *_: (300 * MB, 0.001))
+    assert written_keys(decide()) == ("managed", False)
     with pytest.raises(SetupError, match="only 300 MB are free"):
         decide(keeper=True)
 
@@ -231,12 +306,12 @@ def test_unusable_standby_or_commit_level_is_named_first(decide, capsys, text, s
     assert ("WARNING" in output) == ("With the keeper, losing" not in output) == bool(warning)
 
 
-@pytest.mark.parametrize("has_keeper", [False, True])
-def test_asynchronous_loss_is_described_only_without_the_keeper(decide, capsys, has_keeper):
-    draft = decide(keeper=has_keeper)
+@pytest.mark.parametrize("mode", ["unmanaged", "managed"])
+def test_loss_limits_are_described_only_for_asynchronous_replication(decide, capsys, mode):
+    draft = decide(f"{PAIR}    synchronous: {mode}\n")
     options = Options((), draft.file, yes=True)
     offers.should_recover(options, Dialogue(options, print), draft)
-    assert ("can lose its last" in capsys.readouterr().out) != has_keeper
+    assert ("can lose its last" in capsys.readouterr().out) == (mode == "unmanaged")
 
 
 def test_keeper_counts_as_acknowledging_only_once_the_primary_shows_it(monkeypatch):
@@ -266,22 +341,24 @@ def test_keeper_in_the_configuration_gets_its_rule_on_every_node_and_the_privile
 
     assert (nodes_with(WITH_KEEPER, RULE), nodes_with(PAIR, RULE)) == (["pg1", "pg2"], [])
     grant = "set synchronous_standby_names"
-    assert (nodes_with(WITH_KEEPER, grant), nodes_with(PAIR, grant)) == (["pg1"], [])
+    assert (nodes_with(WITH_KEEPER, grant), nodes_with(UNMANAGED, grant)) == (["pg1"], [])
     assert nodes_with(WITH_KEEPER, grant, {"version": 140010}) == []
 
 
 @pytest.mark.parametrize(
     ("sql", "options", "expected"),
     [
-        ((NAMED, NAMED), {"exists": False}, "strict"),
-        ((NAMED,), {"exists": False}, "managed"),
-        ((NAMED, NAMED), {"exists": False, "keeper": False}, "unmanaged"),
-        ((NAMED, NAMED), {"exists": True}, "unmanaged"),
+        ((NAMED, NAMED), {}, ("strict", True)),
+        ((NAMED,), {}, ("managed", True)),
+        ((noted("managed", NAMED), NAMED), {}, ("managed", True)),
+        ((noted("strict", NAMED),), {}, ("strict", True)),
+        ((noted("managed", OWN),), {}, ("managed", True)),
+        ((noted("strict", {}),), {}, ("managed", True)),
+        ((NAMED, NAMED), {"keeper": False}, ("managed", False)),
     ],
 )
-def test_new_monitor_takes_over_the_keeper_of_a_lost_one(decide, sql, options, expected):
-    cluster = decide(sql=sql, yes=True, **options).cluster
-    assert (cluster.synchronous, cluster.keeper is None) == (expected, expected == "unmanaged")
+def test_new_monitor_takes_over_the_replication_of_a_lost_one(decide, sql, options, expected):
+    assert written_keys(decide(sql=sql, exists=False, **options)) == expected
 
 
 def test_replacement_moves_the_keepers_rule_to_this_host():

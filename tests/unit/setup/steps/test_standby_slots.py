@@ -1,4 +1,4 @@
-"""`setup --keeper` gives each standby a slot that cannot fill the primary's disk."""
+"""With the keeper, `setup` gives each standby a slot that cannot fill the primary's disk."""
 
 from __future__ import annotations
 
@@ -67,9 +67,9 @@ def test_last_slot_is_used_after_an_interrupted_run():
     ],
 )
 def test_standby_that_could_not_use_the_slot_is_left_alone_with_a_warning(sql, advice):
-    (warning,) = slot_warnings(pair(sql), has_run_steps=True)
+    (warning,) = slot_warnings(pair(sql))
     assert (plan(sql), advice in warning) == ([], True)
 
 
-def test_missing_slot_is_reported_unless_it_was_created():
-    assert [len([*slot_warnings(pair(), has_run_steps=ran)]) for ran in (False, True)] == [1, 0]
+def test_slot_that_can_be_created_causes_no_warning():
+    assert [*slot_warnings(pair())] == []
