@@ -16,9 +16,7 @@ failoverd:
     failoverd_package_file: "{{ playbook_dir }}/failoverd.deb"
     failoverd_mode: automatic
     failoverd_health_port: 8008  # for HAProxy; leave it out if applications list all hosts
-    failoverd_cluster:
-      synchronous: strict
-      keeper: {max_size: 8GB}
+    failoverd_cluster: {}  # further keys of the configuration; replication is synchronous by default
     failoverd_secrets:
       password: "{{ vault_failoverd_password }}"
       replication: "{{ vault_failoverd_replication }}"

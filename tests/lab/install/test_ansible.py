@@ -100,7 +100,7 @@ def install_on_empty_hosts(cluster, control):
     )
     status = cluster.status()
     assert (status["primary"], list(status["nodes"])) == ("pg1", ["pg1", "pg2"])
-    assert cluster.has_keeper
+    assert (status["synchronous"]["mode"], cluster.has_keeper) == ("managed", True)
     assert logs_in(cluster, "failoverd", SECRETS["password"])
     assert logs_in(cluster, "failoverd_replication", SECRETS["replication"])
     cluster.monitor.run(["curl", "--fail", f"http://{cluster.primary.address}:8008/primary"])
@@ -147,9 +147,8 @@ def refuse_accidents(cluster, control):
     control.variables["failoverd_cluster"]["rejoin_delay"] = "soon"
     assert_refused(control, "rejoin_delay")
     del control.variables["failoverd_cluster"]["rejoin_delay"]
-    assert_refused(
-        control, "synchronous_standby_names", f"""{APPLY} -e '{{"failoverd_cluster": {{}}}}'"""
-    )
+    unmanaged = json.dumps({"failoverd_cluster": {"synchronous": "unmanaged"}})
+    assert_refused(control, "synchronous_standby_names", f"{APPLY} -e '{unmanaged}'")
 
 
 def remove_a_lost_node(cluster, control):
@@ -234,6 +233,7 @@ def test_role_repairs_parameters_and_replaces_a_host(lab):
     cluster = PackagedCluster(lab, 1, DebianServer)
     cluster.create_cluster(with_standbys=False)
     control = ControlNode(cluster, debian_package())
+    control.variables["failoverd_cluster"] = {"synchronous": "strict", "keeper": {}}
     apply_a_change(control)
     cluster.start_clients(**LIGHT_LOAD)
     repair_drift(cluster, control)
@@ -284,6 +284,7 @@ def take_over_and_upgrade(cluster, control):
     predict_and_apply(control)
     assert "--config-only" in cluster.monitor.failoverd("check", "--help").stdout
     assert process_ids(cluster)[0] != daemon
+    assert (cluster.is_synchronous, cluster.has_keeper) == (True, True)
     assert list(process_ids(cluster)[1:]) == servers
     assert (cluster.monitor.etc / "password").read_text() == password
 

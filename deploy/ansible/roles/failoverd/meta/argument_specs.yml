@@ -52,6 +52,8 @@ argument_specs:
         description:
           - Keys of C(clusters.NAME), except C(nodes). They are merged over those that
             C(failoverd setup) would write, and a list replaces a list.
+          - Unless you set C(synchronous), the installed file keeps that key and C(keeper). A file
+            without them gets C(managed), with a keeper if one can run.
         type: dict
         default: {}
       failoverd_daemon:

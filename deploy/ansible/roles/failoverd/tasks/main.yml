@@ -33,6 +33,24 @@
   vars:
     __failoverd_members: "{{ __failoverd_wanted }}"
 
+# If this fails, so does the real run, which reports the reason.
+- name: Ask which kind of replication suits the cluster
+  ansible.builtin.command:
+    argv: "{{ __failoverd_setup | flatten | reject('eq', '--keeper') | list + ['--print'] }}"
+  register: __failoverd_proposal
+  changed_when: false
+  failed_when: false
+  check_mode: false
+  when:
+    - "'synchronous' not in failoverd_cluster | combine(__failoverd_kept_replication)"
+    - not __failoverd_is_predicted
+
+- name: Add that replication to the configuration
+  ansible.builtin.include_tasks: configure.yml
+  vars:
+    __failoverd_members: "{{ __failoverd_wanted }}"
+  when: __failoverd_proposed_replication | length > 0
+
 # Otherwise the files would hold secrets that the servers do not accept, until the next run.
 - name: Verify that a rotation can reach every server
   ansible.builtin.command:

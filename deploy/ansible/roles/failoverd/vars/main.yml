@@ -19,6 +19,18 @@ __failoverd_document: "{{ __failoverd_installed.content | default('') | b64decod
 __failoverd_sections: "{{ __failoverd_document.clusters | default({}) }}"
 __failoverd_is_templated: "{{ 'config.yaml' in __failoverd_document.templated | default([]) }}"
 
+# Unless a variable sets `synchronous`, the file keeps its kind of replication, or gets the one that
+# `failoverd setup` proposes. Only setup knows whether a keeper can run, and how large it may be.
+__failoverd_kept_replication: >-
+  {{ __failoverd_sections[failoverd_cluster_name] | default({}) | dict2items
+     | selectattr('key', 'in', ['synchronous', 'keeper']) | items2dict }}
+__failoverd_proposed_replication: >-
+  {{ (__failoverd_proposal.stdout | default('{}', true) | from_json).lines | default([], true)
+     | selectattr('place', 'eq', 'clusters.' ~ failoverd_cluster_name) | map(attribute='add') | flatten
+     | select('match', '(synchronous|keeper):') | map('from_yaml') | list | combine }}
+__failoverd_replication: >-
+  {{ {} if 'synchronous' in failoverd_cluster else __failoverd_kept_replication | combine(__failoverd_proposed_replication) }}
+
 # `groups` does not depend on --limit or on which hosts are reachable.
 __failoverd_inventory: "{{ groups[failoverd_node_group] | default([]) }}"
 __failoverd_wanted: "{{ __failoverd_inventory | reject('in', failoverd_removed_nodes) | list }}"
