@@ -37,13 +37,18 @@ def absent_nodes(run: Run) -> dict[str, NodeStatus]:
     }
 
 
-def offer_new_host_keys(run: Run) -> None:
-    """Ask whether to trust each host key that has changed. Only an answer on a terminal does."""
+def offer_new_host_keys(run: Run, but: Collection[str] = ()) -> list[str]:
+    """Ask whether to trust each host key that has changed, and return the nodes asked about.
+
+    Only an answer on a terminal trusts a key.
+    """
     status = _status(run) if run.dialogue.asks and not run.options.to_print else None
-    for name, node in status["nodes"].items() if status else ():
-        if HOST_KEY in node["changed"]:
-            run.dialogue.say(f"{name}: {node['changed'][HOST_KEY]}.")
-            run.daemon.offer_host_key(name, run.record.target_of(name))
+    nodes = status["nodes"] if status else {}
+    names = [n for n, node in nodes.items() if HOST_KEY in node["changed"] and n not in but]
+    for name in names:
+        run.dialogue.say(f"{name}: {nodes[name]['changed'][HOST_KEY]}.")
+        run.daemon.offer_host_key(name, run.record.target_of(name))
+    return names
 
 
 def is_replaced_by_empty_host(run: Run, host: Found, name: str, node: NodeStatus) -> bool:

@@ -65,16 +65,20 @@ def set_up(
         return _finish_upgrade(run)
     if run.existing and _updated_survivors(run):
         return 0
-    offer_new_host_keys(run)
+    offered = offer_new_host_keys(run)
     rejoining = [name for name, node in absent_nodes(run).items() if node["job"] == Job.REJOINING]
     discovery, outcome = _set_up_hosts(run, add)
     has_added = bool(discovery.newcomers)
     brought_back = bring_nodes_back(run, discovery.stopped_nodes, rejoining)
-    if any(brought_back.values()) and discovery.skipped_nodes:
+    # The daemon may have seen a replaced host only after this run began.
+    if discovery.skipped_nodes and (
+        offer_new_host_keys(run, but=offered) or any(brought_back.values())
+    ):
         # This is still a repair, so nothing is asked.
         chosen = replace(options, auto_recovery=bool(options.auto_recovery))
         run = begin_run(chosen, run.dialogue, daemon)
         discovery, outcome = _set_up_hosts(run, add)
+        has_added |= bool(discovery.newcomers)
     report_skipped(run, discovery.skipped_nodes)
     if options.to_print:
         return 0
