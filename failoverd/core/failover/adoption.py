@@ -165,6 +165,8 @@ def _obstacle(machine: Machine, node: NodeName, fork: Lsn | None, policy: Policy
         return "is being stopped"
     if node in memory.forked:
         return memory.forked[node]
+    if rivals := [other for other in machine.unfenced_successors if other != node]:
+        return f"is not the only such node: {rivals[0]} is not fenced"
     if fork is None:
         return f"is not known to have forked from timeline {memory.timeline}"
     if node in memory.maintenance:

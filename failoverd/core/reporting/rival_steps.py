@@ -43,7 +43,9 @@ def end_split_brain(plan: StepPlan) -> StepPlan:
     newest = stale_writers(machine)
     keep = next((newest[node] for node in machine.writers if node in newest), machine.writers[-1])
     if keep != machine.memory.primary and plan.accepts(adopt := events.OperatorAdopts("", keep)):
-        plan = plan.run(obstacle, f"Keep {keep} as the primary.", adopt)
+        is_by_hand = keep in machine.unfenced_successors
+        risk = f"This gives up {_lacking(machine, keep)}." if is_by_hand else ""
+        plan = plan.run(obstacle, f"Keep {keep} as the primary.", adopt, risk)
     for node in machine.writers:
         if node != keep and plan.accepts(events.OperatorFences("", node)):
             is_choice = machine.unfenced_successors == [node] and keep == machine.memory.primary

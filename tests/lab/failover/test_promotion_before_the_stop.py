@@ -83,7 +83,8 @@ def test_node_with_every_commit_is_adopted_without_a_command(lab, way):
         # The standby must not be behind the keeper, so the writes end before the host does.
         for client in cluster.clients:
             client.stop()
-        cluster.assert_holds(lambda: True, 2, "the last WAL is sent")
+        position = pg1.sql("select pg_current_wal_lsn()")
+        pg2.wait_for_sql(f"select pg_last_wal_receive_lsn() >= '{position}'", "t")
         cluster.power_off(pg1)
     else:
         pg1.systemctl("stop", pg1.service)

@@ -11,6 +11,7 @@ from tests.sim.scenarios.keeper import AT, Planned, Scenarios, keeper_plan
 FIRST, STANDBY = "the first node", "a standby"
 STOP, CRASH, LOST = (Fault(AT, kind, FIRST) for kind in ("clean stop", "crash", "host lost"))
 LAGS = Fault(AT - 2.0, "cut from standbys", FIRST, 2.5)
+WITHOUT_KEEPER = replace(setup_policy(NAMES), synchronous_managed=True, keeper=False)
 
 
 def _promotion(after_s: float, whom: str = STANDBY) -> Fault:
@@ -26,6 +27,7 @@ def promotion_scenarios(plan: Planned, every: int) -> Scenarios:
     for index, (kind, cluster) in enumerate(clusters.items()):
         runs = [*_in_any_order(), *_beside_other_faults()]
         runs += _during_a_failover() if kind != "unmanaged" else []
+        runs += _with_further_changes() if kind == "three nodes" else []
         for name, faults, changes in runs[index % every :: every]:
             settings = {**cluster, "unattended": False, "follows_way_back": True, **changes}
             yield f"by hand, {kind}: {name}", keeper_plan(plan, *faults, **settings)  # type: ignore[arg-type]
@@ -82,6 +84,25 @@ def _beside_other_faults() -> list[Run]:
                 {},
             )
             for step in ("Fence", "Confirm")
+        ),
+    ]
+
+
+def _with_further_changes() -> list[Run]:
+    both = (STOP, _promotion(0.2), _promotion(0.21, "another standby"))
+    switchover = Fault(AT, "order", "switchover")
+    refused = (LAGS, CRASH, _promotion(0.0))
+    with_etcd: dict[str, object] = {"daemons": 2, "lease_s": 10.0, "policy": WITHOUT_KEEPER}
+    return [
+        ("two are promoted", both, {}),
+        ("two are promoted, one is stopped", (*both, Fault(AT + 2.5, "clean stop", "writer")), {}),
+        ("promote during a switchover", (switchover, replace(_promotion(0.0), step="Fence")), {}),
+        ("refused, start", (*refused, Fault(AT + 3.0, "started under guard", FIRST)), {}),
+        ("refused, reboot", (*refused, Fault(AT + 3.0, "reboot", FIRST, 3.0)), {}),
+        (
+            "stop, promote, the leader is lost",
+            (STOP, _promotion(0.2), Fault(AT, "daemon stops", FIRST, 15.0, step="Fence")),
+            with_etcd,
         ),
     ]
 

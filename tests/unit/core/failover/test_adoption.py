@@ -224,6 +224,13 @@ def test_no_other_standby_is_promoted_while_the_node_is_silent_and_unfenced():
     assert PG1 in [fence.node for fence in daemon.asked(Fence)]
 
 
+def test_one_of_two_promoted_nodes_is_adopted_only_on_command():
+    daemon = keeps_seeing(watching(TRIO), STOPPED, NEW, NEW)
+    adopt, _ = steps(daemon)
+    assert adopt.risk == "This gives up the commits that pg3 lacks."
+    assert not keeps_seeing(daemon, STOPPED, NEW, gone(), polls=6).asked(Fence)
+
+
 def test_election_is_undone_if_the_node_falls_silent():
     daemon = fence_with_wal_up_to(keeps_seeing(watching(TRIO), STOPPED, NEW, cut_off()))
     daemon.sees(STOPPED, gone(), cut_off())
