@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+from failoverd.core.facts.cluster import GateState
 from failoverd.core.policy import Policy
 from failoverd.core.state.states import Starting, State
 from tests.explore.moves import moves
@@ -41,12 +42,12 @@ def explore(
     sample_every: int = 197,
     known: bool = True,
     agent: bool = False,
-    gated: bool = False,
+    gate: GateState = GateState.NONE,
     check_state: Callable[[Node], None] = lambda node: None,
 ) -> Findings:
     """Apply `check` to every transition, and `check_state` once to every distinct state."""
     found = Findings()
-    start = first(policy, budget, standbys, known=known, agent=agent, gated=gated)
+    start = first(policy, budget, standbys, known=known, agent=agent, gate=gate)
     check_state(start)
     seen = {key(start)}
     queue = deque([(start, 0)])
@@ -89,7 +90,7 @@ def explore_scenario(scenario: Scenario, check_state: Callable[[Node], None]) ->
         standbys=scenario.standbys,
         known=scenario.known,
         agent=scenario.agent,
-        gated=scenario.gated,
+        gate=scenario.gate,
         limit=scenario.most_states,
         check_state=check_state,
     )

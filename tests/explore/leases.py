@@ -1,4 +1,4 @@
-"""The primary's lease in the explorer's world, which has it wherever hosts have start gates.
+"""The primary's lease in the explorer's world.
 
 Nothing here has a duration. A lease may expire at any moment at which nobody vouches for it, and a
 watcher may release it at any moment, so the search covers every timing. Watchers are supervised.
@@ -51,8 +51,13 @@ def vouches(world: World, peer: NodeName, name: NodeName) -> bool:
 
 
 def expire(world: World, name: NodeName) -> World:
-    """Let the lease run out, which kills a server that may accept writes and leaves no guard."""
+    """Let the lease run out, which kills a server that may accept writes.
+
+    The watcher leaves a guard only on a host that has no start gate.
+    """
     server = replace(world[name], expired=True, unmarking="")
+    if not server.has_gate and not server.recovery:
+        server = replace(server, guard=server.guard or server.dead_man)
     return world.having(
         name, replace(server, process=DEAD, fired=True) if server.writable else server
     )

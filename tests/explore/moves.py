@@ -173,21 +173,19 @@ def faults(node: Node) -> Iterator[tuple[str, Node]]:
             spent = replace(budget, standbys_lost=budget.standbys_lost - 1)
             yield f"{name} is lost", to(spent, process=DEAD)
         ill = server.process != UP or not server.host
-        if server.process == DEAD and server.gate is not GateState.UNSUPPORTED and budget.restarts:
+        # Only a person powers a fenced host on again. Without a start gate, it boots as a primary.
+        turned_on = world.agent and not server.host and server.process == DEAD
+        is_excused = node.changed_by_hand or (turned_on and not server.has_gate)
+        if server.process == DEAD and server.keeps_lease and budget.restarts:
             spent = replace(budget, restarts=budget.restarts - 1)
             reachable = world.having(name, server.reachable())
             started = replace(node, world=reachable.started_by_unit(name), budget=spent)
-            yield f"{name} is started by its unit", started
+            yield f"{name} is started by its unit", replace(started, changed_by_hand=is_excused)
         elif ill and budget.restarts:
             spent = replace(budget, restarts=budget.restarts - 1)
             recovery = server.recovery or (bool(server.guard) and server.process != HUNG)
             back = to(spent, process=UP, host=True, isolated=False, recovery=recovery)
-            # Only a person powers a fenced host on again.
-            turned_on = world.agent and not server.host and server.process == DEAD
-            yield (
-                f"{name} is back",
-                replace(back, changed_by_hand=node.changed_by_hand or turned_on),
-            )
+            yield f"{name} is back", replace(back, changed_by_hand=is_excused)
         if server.guard and server.process in (DEAD, CLEAN) and budget.hands:
             spent = replace(budget, hands=budget.hands - 1)
             by_hand = to(spent, process=UP, guard=None, recovery=False)

@@ -6,7 +6,7 @@ import functools
 from collections.abc import Hashable
 from dataclasses import dataclass, replace
 
-from failoverd.core.facts.cluster import ClusterView, Look, Outcome
+from failoverd.core.facts.cluster import ClusterView, GateState, Look, Outcome
 from failoverd.core.facts.values import Instant, NodeName, Now, TargetName, WallTime
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.keeper import keeper_order, keeps_last_order
@@ -121,10 +121,10 @@ def first(
     *,
     known: bool = True,
     agent: bool = False,
-    gated: bool = False,
+    gate: GateState = GateState.NONE,
 ) -> Node:
     """Return a healthy initial state, already probed and calibrated unless `known` is false."""
-    world = beginning(standbys, agent=agent, gated=gated)
+    world = beginning(standbys, agent=agent, gate=gate)
     for name in world.names[len(world.names) - budget.new_nodes :]:
         world = world.having(name, replace(world[name], process=EMPTY))
     if policy.keeper:
@@ -136,7 +136,7 @@ def first(
     for _ in range(6 if policy.keeper else 3):
         _, node = tick(node, policy)
         # Close the gates, arm the dead-man switch and name the receivers.
-        while (gated or policy.keeper) and node.under_way:
+        while node.under_way:
             visit, effect, _ = node.under_way[0]
             world, result = performed(node.world, effect, Instant(node.now), node.requester)
             node = answer(replace(node, world=world), visit, effect)

@@ -31,6 +31,7 @@ from dataclasses import dataclass, field, replace
 from time import process_time
 from typing import NamedTuple
 
+from failoverd.core.facts.cluster import GateState
 from failoverd.core.policy import Policy
 from failoverd.core.state.states import State
 from tests.explore.node import Budget, first
@@ -96,8 +97,8 @@ class DaemonPair:
     ) -> Pair:
         """Return a healthy cluster. Any dead-man switch has yet to be armed, by either daemon."""
         policy = self.sides.policy
-        is_gated = policy.dead_man is not None
-        node = first(replace(policy, dead_man=None), budget, standbys, agent=agent, gated=is_gated)
+        gate = GateState.NONE if policy.dead_man is None else GateState.OPEN
+        node = first(replace(policy, dead_man=None), budget, standbys, agent=agent, gate=gate)
         a, b = (self.sides.side(replace(node, owner=owner)) for owner in (1, 2))
         world, left_id = self.sides.world(node.world), self.budgets(FaultsLeft(budget, total))
         return Pair(a, b, world, left_id, Excuses(), 0, passes)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from failoverd.core.facts.cluster import GateState
 from failoverd.core.policy import CooldownMode, DeadManPolicy, Mode, Policy
 from tests.explore.node import Budget
 from tests.explore.world import TARGET, policy_of
@@ -31,13 +32,21 @@ class Scenario:
     rejoin: bool = False
     """Whether an old primary rejoins automatically."""
     gated: bool = False
-    """Whether the hosts have start gates and leases, and the settings are those of `setup`."""
+    """Whether the hosts have start gates, and the settings are those of `setup`."""
+    older_hosts: bool = False
+    """Whether the host program is one from before start gates and leases."""
     keeper: bool = False
     strict: bool = False
     sites: tuple[str, ...] = ()
     leaves_site: bool = False
     most_states: int = ALL_STATES
     """Where the breadth-first search stops."""
+
+    @property
+    def gate(self) -> GateState:
+        if self.older_hosts:
+            return GateState.UNSUPPORTED
+        return GateState.OPEN if self.gated else GateState.NONE
 
     @property
     def policy(self) -> Policy:
@@ -196,6 +205,9 @@ SCENARIOS = {
     ),
     "a crash within the cooldown": Scenario(
         Budget(crashes=2, restarts=1, orders=ORDERS({"ack"})), cooldown_s=40.0
+    ),
+    "older hosts: an isolated primary that comes back": Scenario(
+        Budget(losses=1, restarts=1), dead_man=True, older_hosts=True
     ),
     "gated: a power cut": Scenario(Budget(power_cuts=1), dead_man=True, gated=True),
     "gated: a power cut, the daemon killed": Scenario(

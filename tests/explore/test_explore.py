@@ -88,11 +88,11 @@ def test_invariants_hold_a_way_out_exists_and_repaired_cluster_recovers(name):
 
 @pytest.mark.parametrize(
     ("name", "epoch"),
-    [("gated: a power cut", 0), ("a host isolated with a dead-man, a standby lost", 1)],
+    [("gated: a power cut", 0), ("older hosts: an isolated primary that comes back", 1)],
 )
 def test_switch_is_armed_in_epoch_zero_unless_the_host_program_is_older(name, epoch):
     scenario = SCENARIOS[name]
-    node = first(scenario.policy, scenario.budget, scenario.standbys, gated=scenario.gated)
+    node = first(scenario.policy, scenario.budget, scenario.standbys, gate=scenario.gate)
     assert node.machine.dead_man.epoch == epoch
 
 

@@ -17,7 +17,7 @@ def random_walk(scenario: Scenario, seed: str) -> Iterator[tuple[str, Node]]:
     policy, chance = scenario.policy, random.Random(seed)
     node = first(
         policy, scenario.budget, scenario.standbys,
-        known=scenario.known, agent=scenario.agent, gated=scenario.gated,
+        known=scenario.known, agent=scenario.agent, gate=scenario.gate,
     )  # fmt: skip
     fault_share = chance.choice((0.1, 0.2, 0.5))
     for number in range(MOST_MOVES):

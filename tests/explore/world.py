@@ -64,7 +64,7 @@ class Server:
     dead_man: Stamp | None = None
     """Set while the dead-man switch is armed."""
     fired: bool = False
-    gate: GateState = GateState.UNSUPPORTED
+    gate: GateState = GateState.NONE
     boot: int = 0
     off: bool = False
     """Whether the host has lost power."""
@@ -102,8 +102,12 @@ class Server:
 
     @property
     def keeps_lease(self) -> bool:
-        """Whether the host program is current. A host without a gate has an older one."""
+        """Whether the host program is current, unlike one from before gates and leases."""
         return self.gate is not GateState.UNSUPPORTED
+
+    @property
+    def has_gate(self) -> bool:
+        return self.gate in (GateState.OPEN, GateState.CLOSED)
 
     @property
     def is_gate_closed(self) -> bool:
@@ -122,9 +126,9 @@ class Server:
         return replace(self, dead_man=None, witnesses=frozenset(), expired=False, unmarking="")
 
     def unpowered(self) -> Server:
-        """Return the server after a loss of power. A lease stays on its disk, and has expired."""
+        """Return the server after a loss of power. A lease behind a gate stays, and has expired."""
         gate = GateState.CLOSED if self.gate_closes_at_boot else self.gate
-        dead_man = self.dead_man if self.keeps_lease else None
+        dead_man = self.dead_man if self.has_gate else None
         process = EMPTY if self.process == EMPTY else DEAD
         return replace(
             self, process=process, fired=False, start_requested=False, starting=False, unmarking="",
@@ -237,8 +241,8 @@ class World:
         )
 
 
-def beginning(standbys: int = 2, *, agent: bool = False, gated: bool = False) -> World:
-    standby = Server(gate=GateState.OPEN if gated else GateState.UNSUPPORTED)
+def beginning(standbys: int = 2, *, agent: bool = False, gate: GateState = GateState.NONE) -> World:
+    standby = Server(gate=gate)
     return World((replace(standby, recovery=False), *(standby,) * standbys), agent)
 
 

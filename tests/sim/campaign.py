@@ -113,7 +113,7 @@ def explore_scenario(name: str) -> str:
     one, began = SCENARIOS[name], perf_counter()
     found = explore(
         one.policy, one.budget, invariants,
-        standbys=one.standbys, known=one.known, agent=one.agent, gated=one.gated,
+        standbys=one.standbys, known=one.known, agent=one.agent, gate=one.gate,
     )  # fmt: skip
     took = perf_counter() - began
     return (

@@ -109,7 +109,7 @@ def _explored(scenario: Scenario, limit: int) -> tuple[int, str | None]:
     """
     found = explored(
         scenario.policy, scenario.budget, explored_invariants, standbys=scenario.standbys,
-        known=scenario.known, agent=scenario.agent, gated=scenario.gated, limit=limit,
+        known=scenario.known, agent=scenario.agent, gate=scenario.gate, limit=limit,
         sample_every=59,
     )  # fmt: skip
     for node in found.sample:
