@@ -1,6 +1,6 @@
 """The keeper and synchronous commits in the explorer's world (rules 5 and 27).
 
-A commit reaches one receiver at once, and the other at any later time.
+A synchronous commit reaches one receiver at once. Other receivers get it at any later time.
 """
 
 from __future__ import annotations
@@ -15,7 +15,18 @@ from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.facts.values import Lsn, NodeName, Timeline
 from failoverd.core.state.effects import FreezeKeeper, Salvage, SetSynchronous
 from failoverd.core.state.results import KeeperFrozen, NotSalvaged, Result, Salvaged, SynchronousSet
-from tests.explore.world import EVIDENCE, FAILED, SYSTEM, UP, Keeper, Stamp, World, address_of
+from tests.explore.world import (
+    EVIDENCE,
+    FAILED,
+    SYSTEM,
+    UP,
+    Commit,
+    Keeper,
+    Server,
+    Stamp,
+    World,
+    address_of,
+)
 
 Done = tuple[World, Result]
 
@@ -28,7 +39,7 @@ def obeyed(world: World, order: KeeperOrder | None) -> World:
     server = None if order is None else world[order.node]
     if order is None or server is None or not server.answers or server.recovery:
         return replace(world, keeper=replace(keeper, follows=""))
-    if server.timeline < order.timeline:
+    if server.timeline < order.timeline or keeper.is_down:
         return replace(world, keeper=replace(keeper, follows=""))
     needed_from = min(server.position, (order.keep_from or Lsn(server.position)).bytes)
     end = keeper.end if keeper.timeline == server.timeline else min(keeper.end, server.fork)
@@ -44,6 +55,8 @@ def keeper_report(world: World) -> KeeperReport | None:
     keeper = world.keeper
     if keeper is None:
         return None
+    if keeper.is_down:
+        return KeeperReport(KeeperState.FAILING, _wal(keeper))
     return KeeperReport(
         KeeperState.STREAMING if keeper.follows else KeeperState.DETACHED, _wal(keeper)
     )
@@ -100,7 +113,28 @@ def with_acknowledgments(world: World) -> World:
         )
         if acknowledged != server.acknowledged:
             world = world.having(name, replace(server, acknowledged=acknowledged))
+            world = replace(world, commits=_told(world, world[name]))
     return world
+
+
+def _told(world: World, primary: Server) -> frozenset[Commit]:
+    """Return all commits, after the primary has answered the clients of those that it may."""
+    return frozenset(
+        commit._replace(is_acknowledged=True)
+        if commit.timeline == primary.timeline and commit.position <= primary.acknowledged
+        else commit
+        for commit in world.commits
+    )
+
+
+def waiting_commits(world: World, primary: NodeName) -> list[int]:
+    """Return the positions of the commits that wait for a receiver, oldest first."""
+    server = world[primary]
+    return sorted(
+        commit.position
+        for commit in world.commits
+        if commit.timeline == server.timeline and not (server.recovery or commit.is_acknowledged)
+    )
 
 
 def commits(world: World) -> Iterator[tuple[str, World]]:
@@ -109,12 +143,19 @@ def commits(world: World) -> Iterator[tuple[str, World]]:
         if server.process != UP or server.recovery:
             continue
         written = world.having(name, replace(server, position=server.position + 1))
+        commit = Commit(server.timeline, server.position + 1)
+        written = replace(written, commits=world.commits | {commit})
         deliveries_now = list(_deliveries(written, name))
+        if not server.synchronous:
+            deliveries_now = []
         for what, after in deliveries_now or [("nobody receives it", written)]:
             yield f"{name} commits, and {what}", with_acknowledgments(after)
 
 
 def deliveries(world: World) -> Iterator[tuple[str, World]]:
+    """Yield each way in which a receiver can get on: it catches up, or the keeper is back."""
+    if world.keeper is not None and world.keeper.is_down:
+        yield "the keeper is back", replace(world, keeper=replace(world.keeper, is_down=False))
     for name in world.writable():
         for what, after in _deliveries(world, name):
             yield what, with_acknowledgments(after)
@@ -141,7 +182,7 @@ def without_directory(world: World) -> World:
 
 def freeze_keeper(world: World, effect: FreezeKeeper) -> Done:
     assert world.keeper is not None
-    wal = _wal(world.keeper)
+    wal = None if world.keeper.is_down else _wal(world.keeper)
     return obeyed(world, None), FAILED if wal is None else KeeperFrozen(wal, EVIDENCE)
 
 
@@ -153,7 +194,7 @@ def salvaged_from_keeper(world: World, effect: Salvage) -> Done:
     is_frozen = server.answers and server.recovery and server.frozen == Stamp(effect.epoch)
     if keeper.is_empty or not has_wal or not is_frozen:
         return world, NotSalvaged(EVIDENCE)
-    extended = replace(server, position=max(server.position, end.end.bytes))
+    extended = server.extended(end.end.bytes, effect)
     return world.having(effect.candidate, extended), Salvaged(
         WalLoss(0, True, "nothing"), EVIDENCE, end
     )

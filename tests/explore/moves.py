@@ -6,6 +6,7 @@ import functools
 from collections.abc import Iterator
 from dataclasses import replace
 
+from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import GateState
 from failoverd.core.facts.evidence import WalLoss
 from failoverd.core.facts.values import Instant, NodeName, WallTime
@@ -35,6 +36,7 @@ from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import EffectFailed, Salvaged
 from failoverd.core.state.states import Blocked, Confirming, Reverting, Settling
 from tests.explore import keeper, leases, shutdowns
+from tests.explore.commits import after_command
 from tests.explore.effects import performed
 from tests.explore.fences import half_fenced
 from tests.explore.memo import Memo
@@ -305,7 +307,7 @@ def lease_faults(node: Node) -> Iterator[tuple[str, Node]]:
 def replication(node: Node) -> Iterator[tuple[str, Node]]:
     """Yield the commits, their arrival at a receiver, and the loss of the keeper's directory."""
     world, budget = node.world, node.budget
-    if world.keeper is None:
+    if not world.has_positions:
         return
     for what, after in keeper.deliveries(world):
         yield what, replace(node, world=after)
@@ -350,6 +352,8 @@ def orders(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
             if primary is None or node.world[primary].writable:
                 continue
             spent = replace(spent, vouched=True)
+        if node.world.commits and command_refusal(node.machine, possible[word], policy) is None:
+            spent = replace(spent, world=after_command(node.world, possible[word]))
         yield word, happens(spent, possible[word], policy)
 
 

@@ -29,10 +29,12 @@ from tests.explore.effects import performed
 from tests.explore.keeper import keeper_report, obeyed, with_acknowledgments
 from tests.explore.memo import Memo
 from tests.explore.probes import view_of
+from tests.explore.restarts import without_power
 from tests.explore.world import EMPTY, Keeper, Requester, World, beginning
 
 BEGAN_AT = 1000.0
 LONG = 31
+FALLBACK_S = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +81,8 @@ class Budget:
     """A shutdown that was announced does not take place."""
     new_nodes: int = 0
     """The last nodes have no data at first."""
+    begins_with_fallback: bool = False
+    """Whether the last standby's host and the keeper are down at first. Either may come back."""
     has_aftermath: bool = True
     """Whether to go on after a failover or after repeated failures, which multiplies the states."""
 
@@ -102,6 +106,8 @@ class Node:
     vouched: bool = False
     is_strict: bool = False
     """Whether `synchronous: strict` is configured."""
+    accepted_loss_bytes: int = 0
+    """The loss that the configuration accepts, which only `synchronous: unmanaged` does."""
     owner: int = 0
     """The daemon's number if there are two, and otherwise 0."""
 
@@ -127,22 +133,41 @@ def first(
     world = beginning(standbys, agent=agent, gate=gate)
     for name in world.names[len(world.names) - budget.new_nodes :]:
         world = world.having(name, replace(world[name], process=EMPTY))
+    world = replace(world, has_positions=policy.synchronous_managed or bool(budget.commits))
     if policy.keeper:
         world = replace(world, keeper=Keeper(is_empty=True))
     node = Node(Machine(), world, world, BEGAN_AT, (), (), BEGAN_AT, budget, 1)
-    node = replace(node, is_strict=policy.synchronous_strict)
+    limit_bytes = 0 if policy.synchronous_managed else policy.max_data_loss_bytes
+    node = replace(node, is_strict=policy.synchronous_strict, accepted_loss_bytes=limit_bytes)
     if not known:
         return node
-    for _ in range(6 if policy.keeper else 3):
-        _, node = tick(node, policy)
+    for _ in range(6 if policy.synchronous_managed else 3):
         # Close the gates, arm the dead-man switch and name the receivers.
-        while node.under_way:
-            visit, effect, _ = node.under_way[0]
-            world, result = performed(node.world, effect, Instant(node.now), node.requester)
-            node = answer(replace(node, world=world), visit, effect)
-            node = happens(node, Replied(visit, effect, result), policy)
+        node = _with_all_answers(tick(node, policy)[1], policy)
     assert isinstance(node.machine.state, Watching)
+    return _falling_back(node, policy) if budget.begins_with_fallback else node
+
+
+def _with_all_answers(node: Node, policy: Policy) -> Node:
+    while node.under_way:
+        visit, effect, _ = node.under_way[0]
+        world, result = performed(node.world, effect, Instant(node.now), node.requester)
+        node = answer(replace(node, world=world), visit, effect)
+        node = happens(node, Replied(visit, effect, result), policy)
     return node
+
+
+def _falling_back(node: Node, policy: Policy) -> Node:
+    """Lose the receivers, and stop once the fallback is journaled and has yet to take effect."""
+    world = without_power(node.world, node.world.names[-1])
+    if world.keeper is not None:
+        world = replace(world, keeper=replace(world.keeper, is_down=True))
+    node = replace(node, world=world)
+    for _ in range(FALLBACK_S):
+        _, node = tick(_with_all_answers(node, policy), policy)
+        if node.machine.fallback is not None:
+            return node
+    raise AssertionError(f"no fallback begins within {FALLBACK_S} s")
 
 
 def tick(node: Node, policy: Policy) -> tuple[str, Node]:
@@ -224,8 +249,9 @@ def happens(node: Node, event: Event, policy: Policy) -> Node:
     started += [e for _, e in answered]
     new = [(visit, e, node.now) for e in decided.effects if e not in started]
     if node.world.keeper is not None and not keeps_last_order(decided.machine):
-        world = with_acknowledgments(obeyed(node.world, keeper_order(decided.machine)))
-        node = replace(node, world=world)
+        node = replace(node, world=obeyed(node.world, keeper_order(decided.machine)))
+    if node.world.has_positions:
+        node = replace(node, world=with_acknowledgments(node.world))
     return replace(
         node, machine=decided.machine, under_way=(*node.under_way, *new), answered=answered
     )
@@ -251,9 +277,16 @@ def first_in_line(node: Node) -> list[tuple[int, Effect]]:
             taken.add(line)
         found.append((visit, effect))
     readings = [(v, effect) for v, effect in found if isinstance(effect, FIRST)]
-    # A forced fence waits for the freezes. A run that takes the first reply must let them finish.
-    found.sort(key=lambda pending: isinstance(pending[1], Fence) and pending[1].is_forced)
+    # A run that takes the first reply must let the freezes finish if the fence waits for them.
+    found.sort(key=lambda pending: _waits_for_freezes(node, pending[1]))
     return readings[:1] or found
+
+
+def _waits_for_freezes(node: Node, effect: Effect) -> bool:
+    if not isinstance(effect, Fence):
+        return False
+    needs_switch = node.machine.dead_man is not None and not node.world[effect.node].host
+    return effect.is_forced or needs_switch
 
 
 def answer(node: Node, visit: int, effect: Effect) -> Node:

@@ -13,6 +13,7 @@ from failoverd.core.reporting.next_steps import Action, NextStep, WayOut
 from failoverd.core.state import events
 from failoverd.core.state.states import name_of
 from failoverd.observability.offered_commands import OfferedCommands
+from tests.explore.commits import after_command, with_commits_given_up
 from tests.explore.node import Node, happens
 from tests.explore.restarts import without_power
 from tests.explore.world import DEAD, EMPTY, HUNG, UP, Server, World
@@ -85,6 +86,7 @@ def take_step(node: Node, policy: Policy, step: NextStep) -> tuple[Node, Policy]
             node = replace(node, world=_without_acknowledgments(node.world))
         if isinstance(command, events.OperatorVouches) and step.risk:
             node = _with_promotion_given_up(node, command.node)
+        node = replace(node, world=after_command(node.world, command))
         return happens(node, command, policy), policy
     if step.action is Action.CONFIGURE:
         assert policy.mode is Mode.OBSERVE, f"nothing needs to be configured: {step.summary}"
@@ -126,7 +128,7 @@ def _promote(world: World, name: NodeName, step: NextStep) -> World:
     server = world[name]
     assert server.process == UP, f"a stopped server cannot be promoted: {step.summary}"
     assert server.recovery, f"a primary cannot be promoted: {step.summary}"
-    return world.promoted(name)
+    return (with_commits_given_up(world) if step.risk else world).promoted(name)
 
 
 def _reconnect(world: World, name: NodeName, step: NextStep) -> World:

@@ -22,7 +22,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.facts.values import Epoch, Instant, Lsn, NodeName, Timeline, TimelineHistory
-from tests.explore.keeper import senders
+from tests.explore.keeper import senders, waiting_commits
 from tests.explore.world import (
     CLEAN,
     EMPTY,
@@ -86,7 +86,7 @@ def _local(server: Server, now: Instant) -> Look:
 
 def server_facts(world: World, name: NodeName, now: Instant) -> ServerFacts:
     server, upstream = world[name], world.upstream()
-    receiver = None
+    receiver, waiting = None, waiting_commits(world, name)
     if world.streams(name) and upstream is not None:
         receiver = Receiver("streaming", address_of(upstream), 5432, 0.0)
     return ServerFacts(
@@ -105,9 +105,11 @@ def server_facts(world: World, name: NodeName, now: Instant) -> ServerFacts:
         history=None if server.recovery else history_of(server),
         markers=frozenset({LEASE_NAME} if server.marker else ()),
         synchronous_standby_names=server.synchronous,
+        sync_waiters=len(waiting),
+        waiting_xid=waiting[0] if waiting else None,
         is_host_shutting_down=server.is_shutting_down,
         senders=senders(world, name)
-        if world.keeper is not None
+        if world.has_positions
         else tuple(
             Sender(n, f"10.0.0.{NAMES.index(n) + 1}", "streaming", "async", None)
             for n in world.names

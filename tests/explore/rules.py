@@ -24,6 +24,7 @@ from failoverd.core.state.states import (
     Watching,
 )
 from tests.explore import shutdowns
+from tests.explore.commits import check_commits_are_kept
 from tests.explore.effect_rules import effect_violation
 from tests.explore.keeper import deliveries
 from tests.explore.moves import replies
@@ -57,7 +58,8 @@ def invariants(before: Node, after: Node) -> None:
         assert kept or type(m.state).__name__ == "Starting", "an incident outlives its procedure"
     _check_not_killed(before, after)
     _check_handover(before, after)
-    if after.world.keeper is not None:
+    check_commits_are_kept(before, after)
+    if after.world.keeper is not None and not after.changed_by_hand:
         _check_commits(before, after)
     for asked in after.under_way:
         if asked not in before.under_way:
@@ -192,7 +194,7 @@ def settles(node: Node, policy: Policy, *, rounds: int = 60) -> Node:
             if not node.under_way:
                 break
             _, node = next(replies(node, policy))
-        while node.world.keeper is not None and (delivery := next(deliveries(node.world), None)):
+        while node.world.has_positions and (delivery := next(deliveries(node.world), None)):
             node = replace(node, world=delivery[1])
         _, node = tick(node, policy)
         waiting = (*node.machine.jobs.values(), *node.machine.targets.values())

@@ -35,6 +35,8 @@ class Scenario:
     """Whether the hosts have start gates, and the settings are those of `setup`."""
     older_hosts: bool = False
     """Whether the host program is one from before start gates and leases."""
+    managed: bool = False
+    """Whether failoverd manages synchronous replication, as it always does with the keeper."""
     keeper: bool = False
     strict: bool = False
     sites: tuple[str, ...] = ()
@@ -68,9 +70,9 @@ class Scenario:
             )
         if self.budget.stalls:
             policy = replace(policy, max_commit_stall_s=4.0)
-        if self.keeper:
+        if self.keeper or self.managed:
             policy = replace(
-                policy, keeper=True, synchronous_managed=True, synchronous_strict=self.strict
+                policy, keeper=self.keeper, synchronous_managed=True, synchronous_strict=self.strict
             )
         return replace(policy, targets=targets, dead_man=on, nodes=nodes)
 
@@ -84,6 +86,14 @@ def _kept(budget: Budget, *, strict: bool = True) -> Scenario:
     """Return a scenario with the keeper, in which a primary that dies takes its disk with it."""
     budget = replace(budget, has_aftermath=False)
     return Scenario(budget, agent=True, keeper=True, strict=strict, most_states=60_000)
+
+
+def _managed(budget: Budget, *, keeper: bool, standbys: int = 1) -> Scenario:
+    """Return a scenario of a cluster from `failoverd setup`, in which a client commits."""
+    return Scenario(
+        replace(budget, commits=budget.commits or 1), standbys,
+        dead_man=True, gated=True, rejoin=True, managed=True, keeper=keeper, most_states=30_000,
+    )  # fmt: skip
 
 
 def _shutdown(budget: Budget) -> Scenario:
@@ -283,5 +293,24 @@ SCENARIOS = {
     "keeper: the old primary returns": _kept(Budget(commits=1, losses=1, restarts=1)),
     "keeper: managed, a change of the setting in flight": _kept(
         Budget(commits=1, standbys_lost=1, lost_directories=1), strict=False
+    ),
+    **{
+        f"{kind}: {name}": _managed(budget, keeper=kind == "default")
+        for kind in ("default", "managed without a keeper")
+        for name, budget in {
+            "a host isolated": Budget(losses=1),
+            "a crash, a standby lost": Budget(crashes=1, standbys_lost=1, restarts=1),
+            "a promotion by hand, a crash": Budget(hands=1, crashes=1),
+            "a fallback, a host isolated": Budget(begins_with_fallback=True, losses=1),
+            "a fallback, a lost answer, a crash, the daemon killed": Budget(
+                begins_with_fallback=True, lost_answers=1, crashes=1, kills=1
+            ),
+        }.items()
+    },
+    "managed without a keeper: a host isolated, two standbys": _managed(
+        Budget(losses=1), keeper=False, standbys=2
+    ),
+    "unmanaged: a commit, a host isolated": replace(
+        _managed(Budget(losses=1), keeper=False), managed=False
     ),
 }

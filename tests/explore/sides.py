@@ -22,7 +22,8 @@ from tests.explore.world import World
 
 PATIENCE_S = 1.0
 PRIVATE = (ReadSettings, Redirect, PreparePrimary)
-KINDS = tuple(f.name for f in fields(Budget) if f.name not in ("orders", "power_cuts", "new_nodes"))
+_NO_FAULTS_OF_A_PAIR = ("orders", "power_cuts", "new_nodes", "commits", "begins_with_fallback")
+KINDS = tuple(f.name for f in fields(Budget) if f.name not in _NO_FAULTS_OF_A_PAIR)
 NOTHING = Budget()
 
 T = TypeVar("T", bound=Hashable)

@@ -113,7 +113,10 @@ def measured(world: World, effect: MeasureDivergence) -> Done:
     if not server.host or not world[effect.against].host:
         return world, FAILED
     running, fork = server.process in (UP, HUNG) and not server.recovery, Lsn(0)
-    found = Divergence(effect.node, effect.against, effect.timeline, fork, 0, 0, True, running, ())
+    own = sum(server.holds(c) and not world[effect.against].holds(c) for c in world.commits)
+    found = Divergence(
+        effect.node, effect.against, effect.timeline, fork, own, own, True, running, ()
+    )
     return world, DivergenceMeasured(found, EVIDENCE)
 
 
@@ -128,7 +131,7 @@ def salvaged(world: World, effect: Salvage) -> Done:
         return world, NotSalvaged(EVIDENCE)
     position = max(server.position, source.position)
     end = WalEnd(Timeline(source.timeline), Lsn(position - 1), Lsn(position))
-    world = world.having(effect.candidate, replace(server, position=position))
+    world = world.having(effect.candidate, server.extended(position, effect))
     return world, Salvaged(WalLoss(0, True, "nothing"), EVIDENCE, end)
 
 
@@ -144,8 +147,7 @@ def promoted(world: World, effect: Promote, now: Instant) -> Done:
         return world, EffectFailed("refused", EVIDENCE)
     new = world.promoted(effect.candidate)[effect.candidate]
     if effect.synchronous is not None:
-        at = server.position
-        new = replace(new, synchronous=effect.synchronous, fork=at, acknowledged=at)
+        new = replace(new, synchronous=effect.synchronous)
     return world.having(effect.candidate, new), Promoted(EVIDENCE)
 
 
@@ -163,6 +165,7 @@ def rejoined(world: World, effect: Rejoin) -> Done:
     back = replace(
         server, process=UP, recovery=True, guard=None, frozen=None, follows=effect.primary,
         timeline=source.timeline, position=source.position, history=source.history,
+        acknowledged=min(server.acknowledged, source.acknowledged),
     )  # fmt: skip
     return world.having(effect.node, back), Rejoined(EVIDENCE)
 

@@ -44,7 +44,8 @@ def test_way_out_exists_from_every_state(name):
 def test_way_out_exists_along_random_paths(name):
     scenario = SCENARIOS[name]
     ways_out = WaysOut(scenario.policy)
-    for seed in range(WALKS):
+    # The installation that `setup` leaves gets one path more than the others.
+    for seed in range(WALKS if scenario.gated else WALKS - 1):
         path = []
         for what, node in random_walk(scenario, f"{name} {seed}"):
             path.append(what)

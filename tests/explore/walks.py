@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from tests.explore.moves import moves
 from tests.explore.node import Node, first
+from tests.explore.rules import invariants
 from tests.explore.scenarios import Scenario
 
 MOST_MOVES = 30
@@ -27,5 +28,7 @@ def random_walk(scenario: Scenario, seed: str) -> Iterator[tuple[str, Node]]:
         faults = [move for move in possible if move[1].budget != node.budget]
         others = [move for move in possible if move[1].budget == node.budget]
         is_fault_due = number == 0 or chance.random() < fault_share
+        before = node
         what, node = chance.choice((faults if is_fault_due else others) or possible)
         yield what, node
+        invariants(before, node)

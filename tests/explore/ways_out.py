@@ -164,7 +164,7 @@ def _is_still_running(step: NextStep, node: Node) -> bool:
 
 
 def _host_moves(node: Node) -> Iterator[tuple[str, Node]]:
-    deliveries = keeper.deliveries(node.world) if node.world.keeper is not None else ()
+    deliveries = keeper.deliveries(node.world) if node.world.has_positions else ()
     changes = chain(shutdowns.next_steps(node.world), deliveries, _last_disk_returns(node.world))
     changed = ((what, replace(node, world=world)) for what, world in changes)
     return chain(watchers(node), expiries(node), changed)

@@ -15,6 +15,7 @@ from failoverd.core.facts.evidence import Evidence, SavedSettings
 from failoverd.core.facts.keeper import KEEPER_PREFIX
 from failoverd.core.facts.values import NodeName, SystemIdentifier, TargetName
 from failoverd.core.policy import NodePolicy, Policy, TargetPolicy
+from failoverd.core.state.effects import Salvage
 from failoverd.core.state.results import EffectFailed
 
 SYSTEM = SystemIdentifier("7000000000000000001")
@@ -32,6 +33,17 @@ class Stamp(NamedTuple):
     """The epoch in which failoverd left something on a host. It is true even for epoch 0."""
 
     epoch: int
+
+
+class Commit(NamedTuple):
+    """A client's commit, named by the place of its WAL record."""
+
+    timeline: int
+    position: int
+    is_acknowledged: bool = False
+    """Whether the client was told that it succeeded."""
+    is_given_up: bool = False
+    """Whether a command has accepted its loss."""
 
 
 class Requester(NamedTuple):
@@ -113,6 +125,18 @@ class Server:
     def is_gate_closed(self) -> bool:
         return self.gate is GateState.CLOSED
 
+    def holds(self, commit: Commit) -> bool:
+        ends = {**dict(self.history), self.timeline: self.position}
+        return commit.position <= min(self.position, ends.get(commit.timeline, 0))
+
+    def extended(self, position: int, salvage: Salvage) -> Server:
+        """Return the standby after it has been given WAL, which may be of a later timeline."""
+        server = replace(self, position=max(self.position, position))
+        if position <= self.position or salvage.timeline <= self.timeline:
+            return server
+        history = tuple((int(timeline), end.bytes) for timeline, end in salvage.history)
+        return replace(server, timeline=salvage.timeline, history=history)
+
     def in_epoch(self, epoch: int, requester: Requester) -> Server | None:
         """Return the server after the host program's `take_epoch`, or None if that refuses."""
         is_of_another = epoch == self.epoch and self.owner not in (None, requester.number)
@@ -160,10 +184,14 @@ class Keeper:
     start: int = 0
     end: int = 0
     follows: str = ""
+    is_down: bool = False
 
     @property
     def name(self) -> str:
         return f"{KEEPER_PREFIX}{self.number:08x}"
+
+    def holds(self, commit: Commit) -> bool:
+        return commit.timeline == self.timeline and self.start < commit.position <= self.end
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,6 +202,9 @@ class World:
     leads_to: str = ""
     """The node that the redirect target points at, or an empty string if it is closed."""
     keeper: Keeper | None = None
+    commits: frozenset[Commit] = frozenset()
+    has_positions: bool = False
+    """Whether a primary reports how far its receivers are. That matters only if clients commit."""
 
     def __getitem__(self, name: NodeName) -> Server:
         return self.servers[NAMES.index(name)]
@@ -190,6 +221,7 @@ class World:
         """Return the cluster after the node has left recovery, which removes its guard."""
         server, timeline = self[name], max(other.timeline for other in self.servers) + 1
         history = (*server.history, (server.timeline, server.position))
+        server = replace(server, fork=server.position, acknowledged=server.position)
         return self.having(
             name, replace(server, recovery=False, guard=None, timeline=timeline, history=history)
         )
