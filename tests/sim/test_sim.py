@@ -2,9 +2,19 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
-from tests.sim.model.plan import KEEPER_SEEDS, NAMES, RECOVERY_SEEDS, plan_of
+from tests.sim.campaign import seeds_of
+from tests.sim.model.plan import (
+    DEFAULT_SEEDS,
+    KEEPER_SEEDS,
+    NAMES,
+    RECOVERY_SEEDS,
+    default_policy,
+    plan_of,
+)
 from tests.sim.model.postgres import SyncNames
 from tests.sim.scenarios.catalog import CRASH, plan
 from tests.sim.scenarios.keeper import DISK_LOST, STANDBY_CUT, keeper_plan
@@ -13,7 +23,7 @@ from tests.sim.scenarios.unattended import outages, unattended_scenarios
 from tests.sim.simulation import Simulation, run, run_plan
 from tests.sim.timeline import format_run, shrink
 
-FEW = (*range(1, 9), *range(RECOVERY_SEEDS + 1, RECOVERY_SEEDS + 5), KEEPER_SEEDS + 1)
+FEW = (1, 2, 3, RECOVERY_SEEDS + 1, KEEPER_SEEDS + 1, *range(DEFAULT_SEEDS, DEFAULT_SEEDS + 6))
 UNATTENDED = dict(unattended_scenarios(plan, 1))
 
 
@@ -21,6 +31,15 @@ UNATTENDED = dict(unattended_scenarios(plan, 1))
 def test_first_seeds_violate_no_invariant():
     broken = [(seed, found) for seed in FEW if (found := run(seed).broken)]
     assert broken == []
+
+
+def test_at_least_half_of_the_seeds_have_the_default_settings():
+    policies = [plan_of(seed).policy for number in range(100) for seed in seeds_of(number)]
+    default = default_policy(NAMES)
+    own = [replace(p, nodes=default.nodes, targets={}, own_site="") for p in policies]
+    assert 0.5 <= own.count(default) / len(own) < 0.7
+    assert any(policy.synchronous_strict for policy in policies)
+    assert not all(policy.synchronous_managed for policy in policies)
 
 
 @pytest.mark.parametrize("name", [name for name, _, _ in outages()])
