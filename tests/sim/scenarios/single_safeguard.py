@@ -81,7 +81,8 @@ def _dead_or_not(plan: Planned) -> Iterator[tuple[str, Plan]]:
     first = Fault(0.0, "ssh broken", "the first node", 6.0)
     yield "a host that was never seen to see its server", plan(first, CRASH)
     left = Fault(5.0, "booted and left", "writer", 3.0)
-    yield "booted, and its server is left as it is", plan(left)
+    stays_down = plan(left, policy=_policy(restart=False), gates=("none",) * 3)
+    yield "booted, and its server is left as it is", stays_down
     cut = Fault(4.5, "one link", "the first node", 20.0, 1)
     yield "a standby does not hear that its primary died", plan(cut, replace(CRASH, at=5.5))
     slow = Fault(4.9, "slow host actions", "the first node", 2.0, 0)
