@@ -407,7 +407,7 @@ def _operators(every: int) -> Iterator[tuple[str, Plan]]:
     )
     yield "turned off and vouched for", plan(
         Fault(5.0, "isolated", "writer", 30.0, 1),
-        Fault(14.0, "turned off and vouched", "writer"), failovers=1,
+        Fault(14.0, "turned off and vouched", "writer"), gates=("none",) * 3, failovers=1,
     )  # fmt: skip
     for n in range(0, 6, every):
         yield (

@@ -67,7 +67,8 @@ def _fences(plan: Planned) -> Scenarios:
 def _freezes(plan: Planned) -> Scenarios:
     yield "a freeze fails", plan(CRASH, at_step("freeze", "half hang", CANDIDATE, 2.0))
     restarted = at_step("stop", "crash and restart", OLD)
-    yield "a thaw fails", plan(CRASH, restarted, at_step("Thaw", "half hang", CANDIDATE, 2.0))
+    at_thaw = at_step("Thaw", "half hang", CANDIDATE, 2.0)
+    yield "a thaw fails", plan(CRASH, restarted, at_thaw, gates=("none",) * 3)
     yield "a repoint fails", plan(CRASH, at_step("follow", "half hang", OTHER, 2.0))
     hangs = at_step("FreezeKeeper", "keeper hangs", OLD, 8.0)
     yield "the keeper hangs", keeper_plan(plan, STANDBY_CUT, DISK_LOST, hangs)
