@@ -61,7 +61,8 @@ def _candidate_to_give_up(
         or state.attempt + 1 < MAX_PROMOTION_ATTEMPTS
     ):
         return None
-    if has_new_timeline(machine, state.candidate):
+    restart = machine.restarts.get(state.candidate)
+    if has_new_timeline(machine, state.candidate) or (restart is not None and restart.as_primary):
         return None
     if _is_down(machine, state.candidate):
         return state.candidate

@@ -16,6 +16,7 @@ from failoverd.core.state.effects import (
     Promote,
     ReadSettings,
     Restart,
+    Retire,
     Salvage,
     Unfence,
     Unguard,
@@ -506,3 +507,14 @@ def test_crash_loop_is_ended_although_a_probe_sees_each_start_before_its_result(
         assert restarted_nodes(crash(crash(crash(cluster)))) == [(PG1, True)]
         cluster.sees(primary(), standby())
     assert isinstance(crash(crash(cluster)).state, Fencing)
+
+
+def test_node_that_is_restarted_after_its_promotion_is_not_given_up():
+    cluster = promotion_without_a_reply()
+    for _ in range(6):
+        cluster.sees(down_primary(guard=Guard.OURS), down_primary(start_requested=True), after=31)
+        assert not cluster.asked(Retire)
+        if cluster.asked(Fence):
+            cluster.fenced()
+        if cluster.asked(Promote):
+            cluster.answered(Promote, FAILED)
