@@ -101,7 +101,8 @@ clusters:
       redirect: 10s
       # rejoin: 12h                     # for each step of a rejoin or rebuild; by default there is no limit
       stall: 10min                      # how long a replay, rewind or copy may make no progress
-    synchronous: unmanaged              # or managed, or strict, which never commits asynchronously
+    # synchronous: managed              # managed | strict (commits always wait) | unmanaged; if you write
+                                        # this key, a keeper runs only if you write `keeper` too
     synchronous_count: 1
     synchronous_from: any               # or other_site
     logical_slots: report               # or keep (docs/logical-slots.md)

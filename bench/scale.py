@@ -44,6 +44,7 @@ from failoverd.demo.binaries import of_conda_forge
 from failoverd.demo.pair import MONITOR, Pair
 from failoverd.host_program.program import program
 from tests.cluster.harness import servers
+from tests.cluster.harness.demo_pair import make_synchronous
 from tests.support.monitored import samples
 
 ROOT = Path(__file__).parents[1]
@@ -80,6 +81,7 @@ def testbed(count: int, connections: int, *, direct: bool) -> Iterator[Testbed]:
             pair = replace(pair, servers=(first, second))
             stack.callback(pairs.take_down, pair)
             pairs.bring_up(pair)
+            make_synchronous(pair)
             for server in pair.servers:
                 host_state_of(server).mkdir()
                 if direct and number < count:

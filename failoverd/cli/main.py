@@ -251,7 +251,7 @@ def reload_configuration(obj: Context) -> None:
     "--managed",
     is_flag=True,
     help="Add the grants that failoverd needs to set"
-    " synchronous_standby_names (`synchronous: managed` or `strict`).",
+    " synchronous_standby_names (unless `synchronous` is `unmanaged`).",
 )
 @click.option(
     "--replication",

@@ -603,12 +603,13 @@ class Cluster(Section):
     failover: Failover = Failover()
     fencing: Fencing = Fencing()
     limits: Limits = Limits()
-    synchronous: Literal["unmanaged", "managed", "strict"] = "unmanaged"
-    """Who maintains synchronous_standby_names.
+    synchronous: Literal["unmanaged", "managed", "strict"] = "managed"
+    """Who maintains synchronous_standby_names (docs/data-loss.md).
 
-    With `unmanaged`, you set it and failoverd respects it. With `managed`, failoverd keeps it at
-    ANY `synchronous_count` of the standbys that are caught up. `strict` does the same, but lets
-    commits wait instead of becoming asynchronous.
+    With `managed`, commits wait for a standby or the keeper, unless none can keep up. With `strict`
+    they wait even then. With `unmanaged`, you set the parameter, or replication is asynchronous.
+    While this key is not written, an existing cluster keeps its kind of replication, and a value
+    that you have set is left alone (docs/reconfiguring.md#the-kind-of-replication).
     """
     synchronous_count: Annotated[int, Field(ge=1, le=100)] = 1
     """With `synchronous: managed` or `strict`, the number of standbys that each commit waits for.
@@ -627,7 +628,10 @@ class Cluster(Section):
     slots from the old primary, which restarts the standby (docs/logical-slots.md).
     """
     keeper: Keeper | None = None
-    """Lets failoverd's host keep WAL and acknowledge commits (docs/keeper.md). `{}` enables it."""
+    """Lets failoverd's host keep WAL and acknowledge commits (docs/keeper.md).
+
+    If `synchronous` is not written, a keeper runs wherever it can. Otherwise `{}` enables it.
+    """
     replication: Replication = Replication()
     rejoin: Annotated[RejoinChoice, Field(strict=False)] = RejoinChoice.AUTO
     """How an old primary or a diverged standby rejoins the cluster.

@@ -19,7 +19,7 @@ def with_replication(cluster: Cluster, daemon: Daemon, *, is_managed: bool) -> C
     """
     if is_synchronous_written(cluster):
         return cluster
-    if not is_managed or cluster.synchronous == "unmanaged":
+    if not is_managed:
         update = {"synchronous": "unmanaged", "synchronous_from": "any", "keeper": None}
         return cluster.model_copy(update=update)
     has_keeper = not (why_no_keeper(cluster, daemon) or _shares_host_with_some_nodes(cluster))

@@ -194,8 +194,8 @@ class Policy:
     """The site of this daemon and its keeper, or "" if it is unknown or other daemons can lead."""
     max_commit_stall_s: float | None = stored(None, added=True)
     """How long applications may be unable to commit before a standby takes over."""
-    awaits_conversion: bool = stored(False, added=True, omitted=True, compare=False)
-    """Whether replication is unmanaged although the configuration does not ask for that."""
+    synchronous_by_default: bool = stored(False, added=True)
+    """Whether `synchronous` is not written (failover/default_replication.py)."""
 
     @property
     def threshold_s(self) -> float:

@@ -69,7 +69,11 @@ def cluster_setup(
     )
     if not is_synchronous_written(section):
         policy = to_policy(with_replication(completed, daemon, is_managed=False), daemon)
-        setup = replace(setup, unmanaged_policy=replace(policy, awaits_conversion=True))
+        setup = replace(
+            setup,
+            policy=replace(setup.policy, synchronous_by_default=True),
+            unmanaged_policy=replace(policy, synchronous_by_default=True),
+        )
     if managed.keeper is None:
         return setup
     directory = keeper_directory(daemon, name, managed.keeper)

@@ -141,15 +141,13 @@ def _run_demo(fault: Fault, binaries: postgres.Binaries, *, keep: bool) -> bool:
         running.callback(servers.take_down, pair)
         servers.bring_up(pair)
         primary, standby = pair.servers
-        has_keeper = fault is Fault.DISK
-        receivers = "the standby or failoverd's keeper has" if has_keeper else "both have"
         say(
             f"{primary.name} (port {primary.port}) is the primary, {standby.name}"
-            f" (port {standby.port}) its synchronous standby. A commit is acknowledged\n"
-            f"only when {receivers} it, so the failover must not lose any."
+            f" (port {standby.port}) its standby. By default, a commit is acknowledged\n"
+            "only when the standby or failoverd's keeper has it, so the failover must not lose any."
         )
         (port,) = postgres.free_ports(1)
-        configuration = servers.write_configuration(pair, port, has_keeper=has_keeper)
+        configuration = servers.write_configuration(pair, port)
         daemon = watched.start(configuration, port, place / "daemon.log")
         running.callback(daemon.stop)
         say(f"failoverd run -c {configuration}   (process {daemon.process.pid})")
@@ -176,7 +174,7 @@ def _clean_up(place: Path) -> None:
 
 def _fail_over(fault: Fault, pair: Pair, narration: Narration, writer: Writer) -> Result:
     """Wait until the cluster is ready, inject the fault and collect the result."""
-    _warm_up(narration, writer)
+    _warm_up(pair, narration, writer)
     timeline = servers.timeline(pair.primary)
     if fault is Fault.DISK:
         _commit_without_standby(pair, narration, writer)
@@ -206,12 +204,12 @@ def _fail_over(fault: Fault, pair: Pair, narration: Narration, writer: Writer) -
     )
 
 
-def _warm_up(narration: Narration, writer: Writer) -> None:
+def _warm_up(pair: Pair, narration: Narration, writer: Writer) -> None:
     """Wait until the daemon is ready to fail over and the writer is committing."""
     daemon, status = narration.daemon, dict[str, Any]()
 
     def ready() -> bool:
-        """Return whether the daemon has seen every server alive and could fail over."""
+        """Return whether the daemon has seen every server alive, and protects every commit."""
         nonlocal status
         narration.tell()
         if daemon.exit_status is not None:
@@ -223,6 +221,8 @@ def _warm_up(narration: Narration, writer: Writer) -> None:
             status.get("state") == "watching"
             and all(node["calibrated"] for node in status["nodes"].values())
             and status["outlook"]["obstacles"] == []
+            and status["synchronous"]["in_force"]
+            and servers.is_keeper_synchronous(pair)
         )
 
     wait_for(ready, f"the daemon is ready ({daemon.log})", timeout_s=_READY_LIMIT_S)
@@ -237,7 +237,6 @@ def _warm_up(narration: Narration, writer: Writer) -> None:
 
 def _commit_without_standby(pair: Pair, narration: Narration, writer: Writer) -> None:
     """Cut the standby off, and show that it lacks commits which the keeper has acknowledged."""
-    wait_for(lambda: servers.is_keeper_synchronous(pair), "commits wait for the keeper")
     servers.cut_off_standby(pair)
     goal = len(writer.acknowledged) + _CUT_OFF_COMMITS
     wait_for(lambda: len(writer.acknowledged) >= goal, "commits without the standby")

@@ -1,4 +1,4 @@
-"""Sets up a primary and a synchronous standby on loopback, and injects faults."""
+"""Sets up a primary and a standby on loopback, and injects faults."""
 
 from __future__ import annotations
 
@@ -90,13 +90,14 @@ def lay_out(directory: Path, binaries: Binaries) -> Pair:
 
 
 def bring_up(pair: Pair) -> None:
-    """Initialize and start both servers, with roles, a table and synchronous replication."""
+    """Initialize and start both servers, with roles and a table."""
     postgres.initdb(pair.primary)
     postgres.start(pair.primary)
+    major = pair.primary.binaries.major
     postgres.sql(
         pair.primary,
         f"""
-        {grants(pair.primary.binaries.major, MONITOR, password=pair.passwords[MONITOR])}
+        {grants(major, MONITOR, managed=True, password=pair.passwords[MONITOR])}
         CREATE ROLE {REPLICATOR} LOGIN REPLICATION PASSWORD '{pair.passwords[REPLICATOR]}';
         CREATE ROLE {APPLICATION} LOGIN PASSWORD '{pair.passwords[APPLICATION]}';
         CREATE TABLE {TABLE} (
@@ -109,15 +110,9 @@ def bring_up(pair: Pair) -> None:
     postgres.clone(pair.primary, pair.standby, user=REPLICATOR, passfile=pair.passfile)
     postgres.start(pair.standby)
     postgres.wait_until_streaming(pair.primary, pair.standby)
-    # Set this after cloning, so that the promoted standby does not wait for itself.
-    synchronous = f"ALTER SYSTEM SET synchronous_standby_names = {pair.standby.name};"
-    postgres.sql(pair.primary, synchronous)
-    postgres.sql(pair.primary, "SELECT pg_reload_conf();")
-    query = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync';"
-    postgres.wait_for(lambda: postgres.sql(pair.primary, query) == "1", "a synchronous standby")
 
 
-def write_configuration(pair: Pair, port: int, *, has_keeper: bool = False) -> Path:
+def write_configuration(pair: Pair, port: int) -> Path:
     """Write the demo's `config.yaml` and create the directories that it names."""
     state = pair.directory / "state"
     # Each server gets its own directory for failoverd's state, as if it ran on a separate host.
@@ -149,13 +144,9 @@ def write_configuration(pair: Pair, port: int, *, has_keeper: bool = False) -> P
             "unrelated_managers": list(get_args(Manager)),
         },
         "sql": {"user": MONITOR, "password_file": str(pair.password_file), "sslmode": "disable"},
+        "replication": {"user": REPLICATOR, "password_file": str(pair.replication_file)},
+        "rejoin": "manual",  # The demo ends with the failover.
     }
-    if has_keeper:
-        cluster |= {
-            "synchronous": "strict",
-            "keeper": {},
-            "replication": {"user": REPLICATOR, "password_file": str(pair.replication_file)},
-        }
     daemon = {
         "listen": f"127.0.0.1:{port}",
         "control_socket": str(pair.directory / "control.sock"),

@@ -359,6 +359,8 @@ class SynchronousStatus(TypedDict):
     """That commits will begin to wait once `strict` is enforced again. Empty if they will not."""
     wait_warning: NotRequired[str]
     """What would make commits wait, if they depend on a single receiver. Otherwise empty."""
+    conversion_command: NotRequired[str]
+    """The command that converts a cluster which is `unmanaged` without that being configured."""
 
 
 class KeeperStatus(TypedDict):

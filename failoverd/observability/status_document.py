@@ -41,6 +41,7 @@ from failoverd.core.reporting.sentences import (
     primary_message,
     state_sentence,
 )
+from failoverd.core.reporting.way_back import SETUP
 from failoverd.core.reporting.way_out import advice_for_block, with_confirmation
 from failoverd.core.state.events import OperatorAdopts
 from failoverd.core.state.machine import Machine, mode_of
@@ -227,6 +228,8 @@ def status_document(  # noqa: PLR0913 - the last four are optional
             loss.site: {"survived": loss.is_survived, "sentence": loss.sentence} for loss in losses
         }
     option = f" --cluster {name}" if is_one_of_several else ""
+    if policy.synchronous_by_default and not policy.synchronous_managed:
+        document["synchronous"]["conversion_command"] = f"{SETUP}{option}"
     if checks is None:
         document["readiness"] = readiness_document((), (), None)
     elif checks:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from failoverd.core.facts.clear_setting import clear_setting_command
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.observability.documents import Status
+from failoverd.observability.headline import has_open_incident
 from failoverd.observability.progress import progress_bar
 from failoverd.observability.step_lines import all_steps
 from failoverd.text import as_sentence, capital, size
@@ -81,7 +82,7 @@ def node_notes(status: Status) -> Iterator[str]:
         if window and window["reason"]:
             notes.append(f"{window['by']} put {name} into maintenance: {window['reason']}")
         yield from filter(None, notes)
-    yield from filter(None, [keeper_line(status)])
+    yield from filter(None, [keeper_line(status), _conversion_note(status)])
     if "synchronous" in status:
         yield from filter(None, [status["synchronous"].get("wait_warning")])
     rolling = status.get("rolling_restart")
@@ -91,6 +92,16 @@ def node_notes(status: Status) -> Iterator[str]:
             yield "To abandon it: failoverd restart --cancel"
     elif rolling is not None and rolling["detail"]:
         yield f"The rolling restart is waiting, because {rolling['detail']}"
+
+
+def _conversion_note(status: Status) -> str:
+    """Name the step to the default replication, unless another step is more urgent."""
+    command = status["synchronous"].get("conversion_command") if "synchronous" in status else ""
+    if not command or status.get("next_steps") or has_open_incident(status):
+        return ""
+    if status["synchronous"]["in_force"]:
+        return "failoverd leaves synchronous_standby_names to you, until you write `synchronous`."
+    return f"To convert the cluster to synchronous replication: {command}"
 
 
 _RESTART_NOTES = {

@@ -193,6 +193,8 @@ def test_configuration_schema_is_compatible(still_there):
     limits = current["$defs"]["Limits"]["properties"]
     limits["rejoin"] = {**limits["rejoin"]["anyOf"][0], "default": "720min"}
     current["$defs"]["Cluster"]["properties"]["limits"]["default"]["rejoin"] = "720min"
+    # An existing cluster keeps its replication: tests/unit/daemon/test_cluster_setup.py.
+    current["$defs"]["Cluster"]["properties"]["synchronous"]["default"] = "unmanaged"
     still_there("configuration", current)
 
 

@@ -46,6 +46,8 @@ BEFORE_SMART_SHUTDOWN = RELEASES[4].commit
 """The last release whose watcher holds a smart shutdown open."""
 BEFORE_BUDGET = RELEASES[5].commit
 """The last release that does not limit the work that it leaves on a slow server."""
+BEFORE_SYNCHRONOUS_DEFAULT = RELEASES[6].commit
+"""The last release whose replication is asynchronous unless `synchronous` is written."""
 OLDEST_HOST_PROGRAM = "466497b76a74e91a7f8e4931b05e7f10841e9358"
 """A later build of version 0.1.0, whose host program refuses arguments that it does not know."""
 

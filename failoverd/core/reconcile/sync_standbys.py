@@ -23,6 +23,7 @@ from failoverd.core.facts.sync_guarantee import (
     parse_setting,
 )
 from failoverd.core.facts.values import NodeName
+from failoverd.core.failover.default_replication import is_operators_own
 from failoverd.core.failover.fallback import may_fall_back, with_fallback
 from failoverd.core.failover.kept_wal import keeper_name
 from failoverd.core.failover.sync_setting import (
@@ -220,19 +221,23 @@ def _dormant_change(machine: Machine, policy: Policy) -> SyncChange | None:
     """Return the next change of a standby's own setting, which applies once it is promoted.
 
     No promotion may be asynchronous, whoever makes it. Under `unmanaged`, a standby must not name
-    the keeper, which may be gone by then.
+    the keeper, which may be gone by then. While `synchronous` is not written, an operator's value
+    stays, and failoverd's is cleared once the operator has taken over the primary's.
     """
     for report in machine.view.others(machine.primary_report.name):
         server, node = report.server, report.name
         if server is None or not streams_on(server, machine.memory) or node in machine.jobs:
             continue
         current = server.synchronous_standby_names
+        is_own = is_operators_own(current, is_new=not policy.synchronous_managed)
+        if policy.synchronous_by_default and is_own:
+            continue
         if policy.synchronous_managed:
             wanted = sync_setting(
                 replace(machine, relaxed=None), policy, node, (*policy.nodes, KEEPER)
             )
         else:
-            wanted = _without_keeper(current)
+            wanted = "" if policy.synchronous_by_default else _without_keeper(current)
         if node in policy.nodes and _requirement(current) != _requirement(wanted):
             change = machine.synchronous
             is_same = change is not None and (change.standby, change.names) == (node, wanted)

@@ -14,6 +14,7 @@ import yaml
 from failoverd.config.document import ConfigurationErrors, Place, read
 from failoverd.config.load import load
 from failoverd.config.models import Cluster, Configuration
+from failoverd.config.replication import with_replication
 from failoverd.durable_file import exists
 from failoverd.setup.editing.missing_lines import CONFIG
 from failoverd.setup.editing.templates import NO_TEMPLATES, Templates
@@ -37,6 +38,20 @@ class ConfigEdit:
     subject: str = ""
     """A description of the edit, for the plan."""
     templates: Templates = NO_TEMPLATES
+    is_managed: bool | None = None
+    """Whether the daemon manages the replication, or None if `cluster` is only what is written."""
+
+    def with_replication(self, *, is_managed: bool) -> ConfigEdit:
+        """Fill in the `synchronous` and `keeper` that are in effect, also after further edits."""
+        cluster = self._cluster_in(self.after, is_managed=is_managed)
+        return replace(self, cluster=cluster, is_managed=is_managed)
+
+    def _cluster_in(self, text: str, *, is_managed: bool | None) -> Cluster:
+        configuration = load_text(text)
+        cluster = configuration.clusters[self.name]
+        if is_managed is None:
+            return cluster
+        return with_replication(cluster, configuration.daemon, is_managed=is_managed)
 
     def with_node(self, node: str, keys: Mapping[str, Any]) -> ConfigEdit:
         """Plan to add these keys to a node's entry, which may be new. Raises SetupError."""
@@ -63,7 +78,7 @@ class ConfigEdit:
             problem = "cannot be edited safely, for example because it uses YAML anchors"
             raise SetupError(f"{self.file} {problem}. {by_hand}\n{again}")
         try:
-            cluster = load_text(text).clusters[self.name]
+            cluster = self._cluster_in(text, is_managed=self.is_managed)
         except ConfigurationErrors as errors:
             problems = _DRAFT.sub(lambda _: str(self.file), str(errors))
             raise SetupError(

@@ -10,6 +10,7 @@ from typing import Any, Protocol
 
 from failoverd.config.models import Cluster
 from failoverd.config.policy import node_settings
+from failoverd.config.replication import is_synchronous_written
 from failoverd.observability.documents import Status
 from failoverd.setup.editing.config_edit import ConfigEdit, read_configuration
 from failoverd.setup.execution.confirmed_plan import ConfirmedPlan
@@ -131,6 +132,10 @@ def open_session(
     """
     configuration, folder = read_configuration(file, cluster), str(file.parent)
     daemon.select(configuration.name)
+    if not is_synchronous_written(configuration.cluster):
+        synchronous = status.get("synchronous") if (status := daemon.status()) else None
+        is_managed = synchronous is not None and synchronous["mode"] != "unmanaged"
+        configuration = configuration.with_replication(is_managed=is_managed)
     local = this_machine(file.parent)
     record = Record(local, folder, scope_of(file, configuration.name))
     unfinished = Unfinished(local, folder, configuration.name)

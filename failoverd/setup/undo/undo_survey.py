@@ -8,6 +8,9 @@ from pathlib import Path
 
 from failoverd.config.models import Configuration
 from failoverd.config.policy import node_settings
+from failoverd.config.replication import with_replication
+from failoverd.core.readiness.maintained_setting import RECORDS_DIRECTORY, SettingKind
+from failoverd.durable_file import exists
 from failoverd.effects.conninfo import PASSFILE
 from failoverd.setup.execution.installed import ROLES, Installed, find_on, installed_on
 from failoverd.setup.hosts.findings import Member, not_named
@@ -51,6 +54,7 @@ def nodes_to_survey(
             server = {n: v for n, v in entry.arguments.items() if n in _SERVER_ARGUMENTS and v}
             cluster = entry.cluster or node.cluster
             nodes[entry.target] = KnownNode(node.name, cluster, {**node.server, **server})
+    managed = set(_managed_clusters(configuration) if configuration else ())
     for cluster_name, settings in (configuration.clusters if configuration else {}).items():
         scope = scope_of(file, cluster_name)
         own = Record(record.local, record.folder, scope)
@@ -67,10 +71,18 @@ def nodes_to_survey(
             }  # fmt: skip
             if "port" not in postgres.model_fields_set:
                 del server["port"]
-            nodes[target] = KnownNode(
-                name, scope.cluster, server, is_managed=settings.synchronous != "unmanaged"
-            )
+            nodes[target] = KnownNode(name, scope.cluster, server, cluster_name in managed)
     return nodes or {host: KnownNode(host) for host in named}
+
+
+def _managed_clusters(configuration: Configuration) -> Iterator[str]:
+    """Yield the clusters that write `managed` or `strict`, or that the daemon recorded as such."""
+    records = configuration.daemon.state_dir / RECORDS_DIRECTORY
+    for name, cluster in configuration.clusters.items():
+        is_recorded = exists(records / name / SettingKind.SYNCHRONOUS)
+        in_effect = with_replication(cluster, configuration.daemon, is_managed=is_recorded)
+        if in_effect.synchronous != "unmanaged":
+            yield name
 
 
 def survey_nodes(logins: Logins, nodes: Mapping[str, KnownNode]) -> Survey:

@@ -20,6 +20,7 @@ from tests.lab.harness.operators.removed_settings import (
     refused_steps,
     reported_fixes,
     wait_until_well,
+    write_unmanaged,
 )
 from tests.lab.harness.services import balancer, name_server, pooler
 
@@ -44,7 +45,7 @@ def test_standby_that_was_down_is_reported_when_it_returns_with_the_setting(lab)
     )
     pg3.pg_ctl_stop()
     cluster.wait_until(lambda: "pg3" not in pg1.sql(NAMES), 30, "pg3 is left out")
-    drop_keys(monitor, "synchronous")
+    write_unmanaged(monitor)
     paste(refused_steps(monitor), monitor, lab.servers)
     assert (pg1.sql(NAMES), cluster.status()["paused_by"]) == ("", None)
 

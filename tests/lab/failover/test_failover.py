@@ -8,6 +8,7 @@ import re
 import pytest
 
 from tests.lab.harness.clusters.quick import FIRST_FAILOVER, QuickCluster
+from tests.lab.harness.clusters.with_rejoin import by_default
 
 pytestmark = pytest.mark.lab
 
@@ -33,9 +34,9 @@ def wait_for_poll(cluster):
 )
 def test_failed_primary_is_replaced_without_losing_commits(lab, fault):
     # On a busy machine, a kill and two immediate probes can take longer than the default interval.
-    cluster = QuickCluster.build(
-        lab, rate=None, detection={"interval": "3s" if fault == "crashed" else "1s"}
-    )
+    detection = {"interval": "3s" if fault == "crashed" else "1s"}
+    cluster = by_default(lab, rate=None, rejoin="manual", detection=detection)
+    cluster.ledger.wait_for(600, 60)
     wait_for_poll(cluster)
     FAULTS[fault](cluster.pg1)
     cluster.wait_until_failed_over()

@@ -1,4 +1,4 @@
-"""Configuration management overwrites config.yaml with a template that predates `setup --keeper`.
+"""Configuration management overwrites config.yaml with a template that has no keeper.
 
 If all is called well afterwards, losing the standby must not stop commits.
 """
@@ -16,6 +16,7 @@ from tests.lab.harness.operators.removed_settings import (
     refused_steps,
     reported_fixes,
     wait_until_well,
+    write_unmanaged,
 )
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(600)]
@@ -33,10 +34,22 @@ def assert_commits_survive_the_standby(cluster):
     cluster.wait_for_writes(5)
 
 
+def test_file_without_either_key_keeps_the_keeper_under_managed(lab):
+    cluster = InstalledCluster.build(lab, keeper=True)
+    drop_keys(cluster.monitor, "keeper", "synchronous")
+    with cluster.commits_flowing("returning to the default", longest_wait_s=2):
+        cluster.monitor.systemctl("reload", "failoverd")
+        cluster.wait_until(
+            lambda: cluster.status()["synchronous"]["mode"] == "managed", 30, "it is managed"
+        )
+    wait_until_well(cluster.monitor)
+    assert "failoverd_keeper_" in cluster.servers[0].sql(SETTING)
+
+
 def test_dropping_the_keeper_from_the_file_leaves_no_trap(lab):
     cluster = InstalledCluster.build(lab, keeper=True)
     monitor, pg1 = cluster.monitor, cluster.servers[0]
-    drop_keys(monitor, "keeper", "synchronous")
+    write_unmanaged(monitor)
     assert monitor.run(["systemctl", "reload", "failoverd"], check=False).returncode != 0
     assert "failoverd_keeper_" in pg1.sql(SETTING)
     assert monitor.status()["synchronous"]["mode"] == "strict"
@@ -52,7 +65,7 @@ def test_dropping_the_keeper_from_the_file_leaves_no_trap(lab):
 def test_restart_without_the_keeper_is_reported_until_it_is_restored_or_undone(lab):
     cluster = InstalledCluster.build(lab, keeper=True)
     monitor, pg1 = cluster.monitor, cluster.servers[0]
-    complete = drop_keys(monitor, "keeper", "synchronous")
+    complete = write_unmanaged(monitor)
     monitor.systemctl("restart", "failoverd")
     reported_fixes(monitor)
     assert pg1.sql(SETTING) == 'ANY 1 ("pg2")'
@@ -62,7 +75,7 @@ def test_restart_without_the_keeper_is_reported_until_it_is_restored_or_undone(l
     cluster.wait_until_protected()
     wait_until_well(monitor)
 
-    drop_keys(monitor, "keeper", "synchronous")
+    write_unmanaged(monitor)
     monitor.systemctl("restart", "failoverd")
     paste(reported_fixes(monitor), monitor, cluster.servers)
     assert_commits_survive_the_standby(cluster)

@@ -140,7 +140,7 @@ def test_node_overrides_cluster_settings(tmp_path):
 def test_policy_defaults_match_configuration_defaults(tmp_path):
     policy = to_policy(load(write(tmp_path, SHORT), check_files=False).clusters["main"])
     # The policies in older journals lack quick_rejoin, and must replay without it.
-    assert policy == Policy(policy.nodes, quick_rejoin=True)
+    assert policy == Policy(policy.nodes, quick_rejoin=True, synchronous_managed=True)
 
 
 def test_explicit_rejoin_delay_turns_the_quick_rejoin_off(tmp_path):

@@ -30,7 +30,7 @@ def loaded(tmp_path, site, more):
     [
         ("", "", "this node has no site"),
         ("site: west", f"redirect: [{{site: wets, {ADDRESS}}}]", "write east or west"),
-        ("site: west", "synchronous_from: other_site", "write synchronous: managed"),
+        ("site: west", OTHER_SITE.replace("strict", "unmanaged"), "write synchronous: managed"),
         ("site: east", OTHER_SITE, "too few standbys outside site east"),
         ("site: west", "synchronous: strict\n    keeper: {}", "site: in the daemon section"),
     ],

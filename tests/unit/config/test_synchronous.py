@@ -10,6 +10,7 @@ from tests.support.config_files import SHORT, write
 ROLE = "    replication: {user: copier}\n"
 KEEPER = "    keeper: {}\n"
 STRICT = "    synchronous: strict\n"
+UNMANAGED = "    synchronous: unmanaged\n"
 ETCD = "daemon: {leadership: {kind: etcd, endpoints: ['http://127.0.0.1:2379']}}\n"
 
 
@@ -20,8 +21,9 @@ def problems(tmp_path, text):
 @pytest.mark.parametrize(
     ("lines", "fix"),
     [
-        (ROLE + KEEPER, "write synchronous: strict or managed"),
+        (UNMANAGED + ROLE + KEEPER, "write synchronous: strict or managed"),
         (STRICT + KEEPER, "write replication:"),
+        (KEEPER, "write replication:"),
         (STRICT + ROLE + KEEPER + "    failover: {salvage: false}\n", "salvage: true"),
         (STRICT + ROLE + KEEPER + ETCD, "does not work with several daemons"),
         (STRICT + ROLE + "    keeper: {max_size: 16MB}\n", "write at least 64MB"),

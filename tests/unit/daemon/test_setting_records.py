@@ -271,3 +271,19 @@ def test_virtual_ip_is_continued_if_a_node_with_another_interface_is_added(confi
     after = configured(nodes=nodes, **redirect(target))
     assert refusal(before, after) is None
     assert removed(SettingRecords(after)) == []
+
+
+@pytest.mark.parametrize("is_managed", [True, False])
+def test_default_is_recorded_only_for_a_cluster_that_has_it(configured, is_managed):
+    role = {"replication": {"user": "replicator"}}
+    before, after = configured(**role), configured(synchronous="unmanaged", **role)
+    records = SettingRecords(before)
+    records.follow("main", replace(WAITING, manages_sync_standbys=is_managed))
+    assert bool(refusal(before, after, records)) is is_managed
+
+
+def test_removing_strict_and_the_keeper_leaves_no_trap(configured):
+    before, after = configured(**KEEPER), configured(replication=KEEPER["replication"])
+    records = SettingRecords(before)
+    records.follow("main", replace(WAITING, manages_sync_standbys=True))
+    assert refusal(before, after, records) is None

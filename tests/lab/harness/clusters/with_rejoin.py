@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from failoverd.core.facts.keeper import KEEPER_PREFIX
 from tests.lab.harness.clusters.quick import QuickCluster, wait_until_it_would_work
 from tests.lab.harness.hosts.server import REPLICATION_PASSWORD, REPLICATION_ROLE, DatabaseHost
 from tests.lab.harness.lab import Lab
@@ -33,6 +34,19 @@ def planned(
     ledger = lab.app.start_ledger(list(servers), rate=rate)
     ledger.wait_for(50, 30)
     return QuickCluster(lab, servers[0], servers[1], daemon, ledger)
+
+
+def by_default(lab: Lab, **options: Any) -> QuickCluster:
+    """Start a cluster whose file lacks `synchronous`, and wait until the keeper protects it."""
+    cluster = planned(lab, synchronous=None, **options)
+    keeper = (
+        f"select sync_state from pg_stat_replication where application_name ^@ '{KEEPER_PREFIX}'"
+    )
+    cluster.pg1.wait_for_sql(keeper, "quorum", 60)
+    cluster.wait_until(
+        lambda: "would lose no commit" in cluster.status()["headline"][1], 60, "it is protected"
+    )
+    return cluster
 
 
 def all_stream(cluster: QuickCluster) -> bool:

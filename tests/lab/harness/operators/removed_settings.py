@@ -25,6 +25,17 @@ def drop_keys(monitor: Monitor, *keys: str) -> str:
     return before
 
 
+def write_unmanaged(monitor: Monitor) -> str:
+    """Write the configuration with `synchronous: unmanaged`, and return its former text."""
+    file = monitor.etc / "config.yaml"
+    before = file.read_text()
+    document = yaml.safe_load(before)
+    document["clusters"][CLUSTER].pop("keeper", None)
+    document["clusters"][CLUSTER]["synchronous"] = "unmanaged"
+    file.write_text(yaml.safe_dump(document, sort_keys=False))
+    return before
+
+
 def refused_steps(monitor: Monitor) -> list[str]:
     """Request a reload that must be refused, and return the commands that undo the settings."""
     reload = monitor.failoverd("reload", check=False)

@@ -92,3 +92,12 @@ def test_any_entry_is_removed_in_any_style(seed):
     text = yaml.dump(data, Dumper=dumper, default_flow_style=style, width=rng.choice([20, 200]))
     del data["nodes"][name := rng.choice(list(nodes))]
     assert yaml.safe_load(without(text, ("nodes", name))) == data
+
+
+@pytest.mark.parametrize(("is_managed", "mode"), [(True, "managed"), (False, "unmanaged")])
+def test_edited_cluster_has_the_replication_that_the_daemon_applies(tmp_path, is_managed, mode):
+    text = "clusters:\n main:\n  replication: {user: r}\n  nodes:\n   a: {host: a}\n"
+    edit = configuration(tmp_path, text).with_replication(is_managed=is_managed)
+    edit = edit.with_node("b", {"host": "b"})
+    assert (edit.cluster.synchronous, edit.cluster.keeper is not None) == (mode, is_managed)
+    assert "synchronous" not in edit.after
