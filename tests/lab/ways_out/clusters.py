@@ -116,9 +116,9 @@ def _install(cluster: InstalledCluster, layout: Layout) -> None:
     for server in cluster.servers:
         by_name = f"s/^{server.address} /{server.name}.{DOMAIN} /"
         cluster.monitor.run(["sed", "-i", by_name, "/root/.ssh/known_hosts"])
-    options = ["--yes", "--applications", "direct", *(["--keeper"] if layout.has_keeper else [])]
+    options = ["--yes", "--applications", "direct"]
+    options += ["--keeper"] if layout.has_keeper and not layout.is_default else []
     names = [f"{server.name}.{DOMAIN}" for server in cluster.servers]
     with contextlib.nullcontext() if layout.has_keeper else kept_asynchronous(cluster.servers[-1]):
         cluster.monitor.failoverd("setup", *options, *names, timeout_s=300)
-    if layout.is_default:
-        cluster.reconfigure({"synchronous": "managed"})
+    assert cluster.has_keeper == layout.has_keeper, f"setup has not installed a {layout} cluster"
