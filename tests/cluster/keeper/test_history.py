@@ -5,6 +5,7 @@ import os
 import pytest
 
 from failoverd.core.facts.keeper import KeeperState
+from failoverd.core.facts.values import Lsn
 from failoverd.demo import postgres
 from failoverd.demo.postgres import sql
 from tests.cluster.harness import servers
@@ -44,7 +45,11 @@ async def test_keeper_at_or_behind_the_fork_keeps_its_name(primary, keeper, behi
 
     assert await keeper.follow(primary) == name
 
-    assert (await keeper.assert_holds(primary, begin)).timeline == 1 + switches
+    wal = await keeper.assert_holds(primary, begin)
+    assert wal.timeline == 1 + switches
+    history = (primary.data_dir / "pg_wal" / f"{wal.timeline:08X}.history").read_text()
+    entries = [line.split()[:2] for line in history.splitlines() if line]
+    assert wal.history == tuple((int(parent), Lsn.parse(fork)) for parent, fork in entries)
     assert not keeper.set_aside()
 
 

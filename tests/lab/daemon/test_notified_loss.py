@@ -21,8 +21,8 @@ DAEMON = {"notify": NOTIFY}
 
 @pytest.mark.parametrize(("kept", "discarded"), [("pg1", "pg2"), ("pg2", "pg1")])
 def test_split_brain_names_the_discarded_side(lab, kept, discarded):
-    cluster = planned(lab, rate=20, rejoin_delay="1h", daemon=DAEMON)
-    cluster.ledger.stop()  # A primary that goes on committing would decide the choice.
+    manual = {"mode": "manual"}  # Otherwise the promoted node is stopped at once.
+    cluster = planned(lab, rate=20, rejoin_delay="1h", daemon=DAEMON, failover=manual)
     lab.allow_two_primaries("the standby is promoted by hand")
     cluster.pg2.pg_ctl("promote", "-w")
     lab.monitor.wait_for_state("blocked", 20)

@@ -105,5 +105,9 @@ def test_node_with_every_commit_is_adopted_without_a_command(lab, way):
     assert (report["outcome"], report["new_primary"]) == ("promoted_by_hand", "pg2")
     if way == "lost host":
         cluster.power_on(pg1)
-    cluster.wait_until_protected()
+    cluster.wait_until(
+        lambda: cluster.status()["nodes"]["pg1"]["receiver"] == "streaming",
+        RECOVERY_S,
+        "pg1 has rejoined",
+    )
     assert not any(cluster.lost_commits(client) for client in cluster.clients)
