@@ -77,6 +77,7 @@ clusters:
       user: postgres
       key_file: /etc/failoverd/id_ed25519
       known_hosts: /etc/failoverd/known_hosts
+    synchronous: unmanaged
 END
 failoverd grants --version 15 --password-file /etc/failoverd/password |
   ssh root@192.0.2.11 su - postgres -c psql

@@ -9,7 +9,12 @@ import time
 
 import pytest
 
-from tests.lab.harness.clusters.with_rejoin import is_over, planned, wait_until_all_stream
+from tests.lab.harness.clusters.with_rejoin import (
+    by_default,
+    is_over,
+    planned,
+    wait_until_all_stream,
+)
 
 pytestmark = pytest.mark.lab
 
@@ -21,8 +26,9 @@ def status_shows_fresh_check(lab):
     return "All is well" in output and "failoverd check: warn: " in output
 
 
-def test_switchover_loses_nothing_and_old_primary_rejoins(lab):
-    cluster = planned(lab, trio=True)
+@pytest.mark.parametrize("build", [planned, pytest.param(by_default, marks=pytest.mark.campaign)])
+def test_switchover_loses_nothing_and_old_primary_rejoins(lab, build):
+    cluster = build(lab, trio=True)
     lab.monitor.failoverd("switchover", "--to", "pg3", "--yes", timeout_s=120)
     pg3 = cluster.lab.servers[2]
     wait_until_all_stream(cluster)
