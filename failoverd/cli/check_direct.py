@@ -116,6 +116,14 @@ def _journaled_state(name: str, state_dir: Path) -> Machine:
     return Machine()
 
 
+def was_managed(name: str, configuration: Configuration) -> bool:
+    """Return whether the daemon that last ran maintained `synchronous_standby_names`."""
+    cluster = configuration.clusters[name]
+    if is_synchronous_written(cluster):
+        return cluster.synchronous != "unmanaged"
+    return _journaled_state(name, configuration.daemon.state_dir).manages_sync_standbys
+
+
 async def hanging_primaries(
     names: Collection[str], configuration: Configuration
 ) -> dict[str, NodeReport]:

@@ -34,17 +34,12 @@ def report_hang_without_daemon(obj: Context) -> None:
     configuration = obj.local_configuration()
     if configuration is None or Path(obj.daemon) != configuration.daemon.control_socket:
         return
-    names = [
-        name
-        for name, cluster in configuration.clusters.items()
-        if obj.wanted in (None, name) and cluster.synchronous != "unmanaged"
-    ]
-    if not names:
-        return
     import asyncio
 
-    from failoverd.cli.check_direct import hanging_primaries
+    from failoverd.cli.check_direct import hanging_primaries, was_managed
 
+    wanted = (name for name in configuration.clusters if obj.wanted in (None, name))
+    names = [name for name in wanted if was_managed(name, configuration)]
     for name, primary in asyncio.run(hanging_primaries(names, configuration)).items():
         hang = (
             f"Commits hang on {primary.name}, and failoverd does not answer."

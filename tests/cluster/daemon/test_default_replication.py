@@ -10,6 +10,8 @@ import sys
 import pytest
 import yaml
 
+from failoverd.cli.check_direct import was_managed
+from failoverd.config.load import load
 from failoverd.demo import narration, postgres
 from failoverd.demo import pair as pairs
 from tests.cluster.harness.demo_pair import demo_pair, make_synchronous, reconfigure
@@ -190,6 +192,15 @@ def test_reload_to_unmanaged_is_refused_while_commits_would_wait_for_ever(cluste
     reconfigure(cluster.config, synchronous="unmanaged")
     assert "nobody maintains synchronous_standby_names" in cluster.failoverd("reload")
     assert cluster.daemon.status()["synchronous"]["mode"] == "managed"
+
+
+@pytest.mark.campaign
+def test_journal_tells_a_command_without_a_daemon_that_the_default_was_in_effect(cluster):
+    configuration = load(cluster.config)
+    assert not was_managed(pairs.CLUSTER, configuration)
+    cluster.start()
+    cluster.stop()
+    assert was_managed(pairs.CLUSTER, configuration)
 
 
 @pytest.mark.campaign
