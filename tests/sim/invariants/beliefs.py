@@ -116,6 +116,8 @@ class Beliefs:
             fenced = able and name in m.jobs and m.jobs[name].job is Job.QUARANTINED
             # On the current timeline, failoverd cannot tell which of two writers is stale.
             fenced = fenced and server.timeline < m.memory.timeline and server.may_commit()
+            # A host refuses this daemon once an independent one has taken a later epoch (rule 6).
+            fenced = fenced and self.world.hosts[name].epoch <= m.epoch
             if not fenced or now - self.host_at.get(key, -9.0) >= LATELY_S:
                 if self.back_since:
                     self.back_since.pop(key, None)
