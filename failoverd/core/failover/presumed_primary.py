@@ -28,6 +28,7 @@ def with_presumed_primary(machine: Machine, policy: Policy) -> Machine:
         return machine
     if all(report.is_standby for report in reports):
         return machine
+    reports = _without_strangers(reports)
     identifiers = {identifier for report in reports if (identifier := _identifier(report))}
     if len(identifiers | ({machine.memory.system_identifier} - {None})) > 1:
         return machine
@@ -78,6 +79,13 @@ def unconfirmed_rivals(machine: Machine, policy: Policy) -> list[NodeName]:
         for node in (others if machine.memory.is_presumed else ())
         if _is_unseen(machine.view.report(node)) and not machine.kept_out(node)
     ]
+
+
+def _without_strangers(reports: list[NodeReport]) -> list[NodeReport]:
+    """Leave out the standbys that belong to another cluster than most of the nodes."""
+    identifiers = [_identifier(report) for report in reports]
+    usual = [one for one in identifiers if one and 2 * identifiers.count(one) > len(reports)]
+    return [r for r in reports if not (usual and r.is_standby and _identifier(r) != usual[0])]
 
 
 def _presumed_node(

@@ -189,7 +189,8 @@ def primary_restarted(plan: StepPlan) -> StepPlan:
     if facts.processes and not report.held_by_our_guard:
         return repair_running_primary(plan)
     has_failed = machine.in_procedure or is_hopeless
-    if not (has_failed or why_not_restart(machine, primary, plan.policy) or _is_unproven(plan)):
+    needs_command = _is_unproven(plan) or (machine.memory.is_presumed and not plan.steps)
+    if not (has_failed or why_not_restart(machine, primary, plan.policy) or needs_command):
         return with_receivers(plan, primary) if plan.steps else plan
     takeover = best_takeover(plan) if has_failed else plain_takeover(plan)
     if takeover is not None and is_hopeless and takeover.obstacle:

@@ -53,6 +53,8 @@ def without_journal(*nodes):
         ((STANDBY, STOPPED_STANDBY), None),
         ((STANDBY, on_host(ALONE, guard=Guard.OURS)), None),
         ((dead(), cut_off(system_identifier="8")), None),
+        ((dead(), STANDBY, cut_off(system_identifier="8")), PG1),
+        ((dead(), cut_off(system_identifier="8"), cut_off(system_identifier="8")), None),
     ],
 )
 def test_primary_is_presumed_from_the_disks_and_the_standbys(nodes, primary):
@@ -70,6 +72,12 @@ def test_nothing_is_presumed_or_done_without_an_accepted_command():
     daemon = without_journal(dead(), STANDBY).told(events.OperatorUnfences("ann", PG2))
     assert isinstance(daemon.state, Starting)
     assert (daemon.machine.memory.primary, daemon.asks) == (None, ())
+
+
+def test_primary_that_its_gate_holds_is_started_beside_a_standby_of_another_cluster():
+    held = on_host(dead(), start_requested=True)
+    daemon = without_journal(held, STANDBY, cut_off(system_identifier="8"))
+    assert way_out_of(daemon).command == "failoverd unfence pg1"
 
 
 def test_lost_primary_is_replaced_after_one_confirmation():
