@@ -151,9 +151,11 @@ def assert_survives_host_loss(cluster: InstalledCluster) -> None:
     assert cluster.primary is not primary
 
 
-@with_and_without_keeper
-def test_two_commands_upgrade_the_cluster(lab, keeper):
-    cluster = build(lab, keeper=keeper, setup_options=["--health-port", "8008"])
+@pytest.mark.parametrize(
+    "layout", [{}, {"defaults": True}, {"keeper": True}], ids=["async", "defaults", "keeper"]
+)
+def test_two_commands_upgrade_the_cluster(lab, layout):
+    cluster = build(lab, **layout, setup_options=["--health-port", "8008"])
     pg1, configuration = cluster.server("pg1"), (cluster.monitor.etc / "config.yaml").read_text()
     began = time.time()
     run_page(cluster.monitor, "--upgrade")
