@@ -26,8 +26,9 @@ def slot_steps(servers: Sequence[Member]) -> Iterator[Step]:
         # From here on, the daemon keeps the limit current (host_program/probes/derived.sh).
         limit_mb = backlog_mb + int(primary.server.slot_room_mb)
         purpose = "a slot is invalidated before it fills the disk"
-        yield _record_step(primary, limit_mb)
-        yield _setting_step(primary, "max_slot_wal_keep_size", typed_size(limit_mb << 20), purpose)
+        setting = "max_slot_wal_keep_size"
+        yield _record_step(primary, limit_mb).routine(setting)
+        yield _setting_step(primary, setting, typed_size(limit_mb << 20), purpose)
     for standby in standbys:
         slot = slot_name(standby.name)
         existing = f"from pg_replication_slots where slot_name = {sql_literal(slot)}"
@@ -37,7 +38,7 @@ def slot_steps(servers: Sequence[Member]) -> Iterator[Step]:
             f"select count(*) = 1 {existing} and restart_lsn is not null",
             f"select pg_drop_replication_slot(slot_name) {existing} and restart_lsn is null;\n"
             f"select pg_create_physical_replication_slot({sql_literal(slot)}, true);",
-        )
+        ).routine(f"the slot {slot}")
         yield _setting_step(standby, "primary_slot_name", slot, "its WAL receiver reconnects")
 
 
@@ -97,4 +98,4 @@ def _setting_step(member: Member, name: str, value: str, remark: str) -> Step:
         f"{name} = {value}: {remark}",
         f"select current_setting('{name}') = {sql_literal(value)}",
         f"alter system set {name} = {sql_literal(value)};\n{RELOAD}",
-    )
+    ).routine(name)
