@@ -476,10 +476,10 @@ def test_status_names_a_node_that_was_promoted_during_a_pause(old, expected):
     assert status["writes_down_s"] is None
 
 
-def test_paused_status_suggests_adopting_a_node_that_was_promoted_by_hand():
+def test_paused_status_says_how_a_node_that_was_promoted_by_hand_is_adopted():
     daemon = watching().told(OperatorPause("me")).sees(dead(), healthy(timeline=2))
     status = status_document("main", daemon.machine, daemon.now, PAIR)
-    assert "`failoverd adopt pg2`" in status["details"][0]
+    assert status["details"][0] == "After `failoverd resume`, it is adopted if it has every commit."
 
 
 def test_status_and_metrics_include_divergence(split_brain_teller):
