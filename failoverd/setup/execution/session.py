@@ -205,3 +205,8 @@ def other_daemons_note(status: Status | None, command: str) -> Iterator[str]:
             "The other daemons cannot become the leader until their configurations list the same"
             f" nodes. Make the same change in their configurations, then run on each: {command}"
         )
+
+
+def daemon_acts(status: Status) -> bool:
+    """Return whether the daemon may change the servers now."""
+    return status["mode"] != "observe" and status["paused_by"] is None

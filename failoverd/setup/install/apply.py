@@ -13,6 +13,7 @@ from failoverd.setup.editing.missing_lines import reported
 from failoverd.setup.execution.confirmed_plan import ConfirmedPlan
 from failoverd.setup.execution.plan_text import NO_INTERRUPTION, hosts_of, wrapped
 from failoverd.setup.execution.run_steps import end_login_pause
+from failoverd.setup.execution.session import daemon_acts
 from failoverd.setup.health import balancer_text
 from failoverd.setup.hosts.findings import Member
 from failoverd.setup.hosts.shell import Shell
@@ -24,7 +25,6 @@ from failoverd.setup.install.draft import Draft
 from failoverd.setup.install.options import Options
 from failoverd.setup.install.own_host import has_service
 from failoverd.setup.install.run import Run
-from failoverd.setup.nodes.removal import daemon_acts
 from failoverd.setup.record.record import read_file
 from failoverd.setup.steps import standby_slots, start_gate
 from failoverd.setup.steps.step_kinds import Kind

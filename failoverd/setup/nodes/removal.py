@@ -10,7 +10,7 @@ import click
 
 from failoverd.core.facts.reserved_names import slot_name
 from failoverd.observability.documents import Status
-from failoverd.setup.execution.session import Session, member_on, running_members
+from failoverd.setup.execution.session import Session, daemon_acts, member_on, running_members
 from failoverd.setup.hosts.addresses import resolved
 from failoverd.setup.hosts.findings import Found, Member, known_addresses
 from failoverd.setup.hosts.shell import SetupError, Shell
@@ -153,10 +153,6 @@ def _server_of(
     if not is_known or any(s.sql and s.data_dir == recorded["data_dir"] for s in running):
         return []  # A server that runs there belongs to another cluster, and is left alone.
     return [recorded.get(key, "") for key in SERVER_KEYS]
-
-
-def daemon_acts(status: Status) -> bool:
-    return status["mode"] != "observe" and status["paused_by"] is None
 
 
 def daemon_manages_synchronous(removal: Removal) -> bool:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from failoverd.observability.documents import NodeStatus, Status
-from failoverd.setup.execution.session import refuse_unless_leading
+from failoverd.setup.execution.session import daemon_acts, refuse_unless_leading
 from failoverd.setup.hosts.shell import SetupError
-from failoverd.setup.nodes.removal import Removal, daemon_acts, followers_of
+from failoverd.setup.nodes.removal import Removal, followers_of
 from failoverd.text import listed, shell_word
 
 
