@@ -55,7 +55,7 @@ class KeptWal:
     """Where the WAL ends. For a detached keeper, this is the end of the last complete record."""
     last_record: Lsn
     """For a detached keeper, where the last complete record begins."""
-    history: TimelineHistory = stored((), added=True, omitted=True, compare=False)
+    history: TimelineHistory = stored((), added=True, compare=False)
     """The history of `timeline`. An older keeper does not report it."""
 
     @property
@@ -94,7 +94,7 @@ class KeeperReport:
     """Whether this report comes from failoverd-keeper.service."""
     lacks_service: bool = stored(False, added=True, omitted=True, compare=False)
     """Whether failoverd-keeper.service should have taken over from the daemon's child by now."""
-    may_drop_oldest: bool = stored(False, added=True, omitted=True)
+    may_drop_oldest: bool = stored(False, added=True)
     """Whether the keeper has had an order without `keep_from` since it measured `wal`.
 
     Its WAL may then begin later than reported, by any amount.
