@@ -191,6 +191,9 @@ class Store:
         """
         assert self.layout is not None
         segment = layout.segment_of(fork)
+        if fork < self.start:
+            # Released files beyond the fork could not be reused, and would leave no room to resume.
+            self.directory.remove(self._spares())
         if self._records.records_end > max(fork, self.start):
             self._give_up_name()
             self.directory.move_aside(self._held(max(segment, self.start)))

@@ -260,3 +260,14 @@ def test_end_that_was_found_after_a_power_cut_is_noted_for_the_next_opening(plac
     with opened(place / "wal") as store:
         assert (store.name, store.end) == (OLD, END)
     assert position.read_bytes() == current != outdated
+
+
+def test_released_segments_beyond_a_fork_leave_room_for_the_new_timeline(place):
+    fill(place / "wal", END)
+    layout, _ = promoted(WAL.records[1][2])
+    with opened(place / "wal") as store:
+        store.trim(END)
+        store.max_bytes = store.directory.used_bytes()
+        store.follow_timeline(layout, store.layout.fork_from(layout))
+        store.require_room()
+        assert store.room_bytes() >= SEGMENT
