@@ -79,7 +79,7 @@ def without_silent_successors(plan: StepPlan) -> StepPlan:
 
 
 def _fenced(plan: StepPlan, obstacle: str, node: NodeName, instead: str = "") -> StepPlan:
-    risk = f"This gives up the commits that only {node} has, which `failoverd report` counts."
+    risk = f"Stopping {node} gives up the commits that only {node} has."
     report = plan.machine.view.report(node)
     plan = plan.run(obstacle, f"Stop {node}.", events.OperatorFences("", node), risk, instead)
     facts = report.host.facts and replace(report.host.facts, processes=(), guard=Guard.OURS)
@@ -122,7 +122,12 @@ def without_other_writers(plan: StepPlan, acting: StepPlan) -> Settled:
         if not survives(machine, rival):
             plan = plan.keep_off(obstacle, rival)
     instead = _instead_of_adopting(node) if primary and can_stop else ""
-    summary, risk = f"Keep {node} as the primary.", f"This gives up {_lacking(machine, node)}."
+    summary, risk = (
+        f"Keep {node} as the primary.",
+        f"Keeping {node} gives up {_lacking(machine, node)}.",
+    )
+    if primary and machine.promoted_by_others and not survives(machine, primary):
+        summary = f"Unless {primary} can come back, keep {node} as the primary."
     return plan.run(obstacle, summary, adopt, risk, instead), True
 
 

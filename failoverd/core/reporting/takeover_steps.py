@@ -325,8 +325,17 @@ def _by_confirmation(plan: StepPlan) -> Takeover | None:
             summary = f"Promote {election.candidate}."
             if risk and (missing := _missing_standbys(plan, election, overrules=overrules)):
                 summary = f"Unless {missing} can come back, promote {election.candidate}."
+            elif _gives_up_acknowledged_commits(plan, election, overrules=overrules):
+                summary = f"Unless {primary} can come back, promote {election.candidate}."
             return plan.run("", summary, command, risk), election
     return None
+
+
+def _gives_up_acknowledged_commits(plan: StepPlan, election: Election, *, overrules: bool) -> bool:
+    """Return whether only the lost primary's return would keep what synchronous commits promise."""
+    loss = election.loss
+    is_covered = loss is not None and (loss.nothing or loss.synchronous_only)
+    return plan.policy.synchronous_managed and (overrules or not is_covered)
 
 
 def _missing_standbys(plan: StepPlan, election: Election, *, overrules: bool) -> str:

@@ -199,6 +199,13 @@ def test_lost_host_is_replaced_after_a_fallback_only_if_a_command_accepts_the_lo
     assert isinstance(daemon.happens(replace(order, accept_loss_bytes=SEGMENT)).state, Fencing)
 
 
+def test_status_prefers_the_return_of_a_primary_that_is_lost_during_a_fallback():
+    pair = StrictPair(policy=replace(MANAGED, fences_without_host=False)).runs()
+    without_receivers(pair).answered(SetSynchronous, SynchronousSet(WORDS))
+    screen = pair.sees(healthy(), standby()).loses_primary().screen
+    assert "Unless pg1 can come back, promote pg2" in screen and "confirm-fenced" in screen
+
+
 def test_crashed_primary_is_replaced_after_a_fallback_only_with_its_wal():
     daemon = fallen_back().keeps_seeing(dead(), cut_off(), polls=3).fenced()
     daemon.froze({PG2: HERE}).froze_keeper(kept())
@@ -438,3 +445,13 @@ def test_daemon_that_stops_during_a_failover_first_sees_the_new_primary():
     daemon.sees(gone(), healthy(timeline=2, sync=DORMANT, senders=(keeper_row(),)))
     assert not is_waiting()
     assert daemon.happens(events.DaemonStops()).settings == {PG2: ""}
+
+
+def test_status_prefers_the_return_of_a_lost_primary_to_a_node_that_lacks_its_commits():
+    pair = StrictPair(policy=MANAGED).runs()
+    without_receivers(pair).answered(SetSynchronous, SynchronousSet(WORDS))
+    screen = (
+        pair.sees(healthy(), standby()).keeps_seeing(gone(), healthy(timeline=2), polls=12).screen
+    )
+    assert "Unless pg1 can come back, keep pg2 as the primary" in screen
+    assert "Keeping pg2 gives up the commits that pg2 lacks." in screen
