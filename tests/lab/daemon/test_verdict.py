@@ -23,16 +23,17 @@ def test_cut_off_synchronous_standby_is_notified_and_so_is_its_return(lab):
     cluster = planned(lab, rate=20, synchronous="managed", daemon={"notify": NOTIFY})
     cluster.wait_until(lambda: cluster.status()["verdict"]["level"] == "well", 60, "all is well")
     lab.part(cluster.pg1, cluster.pg2)
-    cluster.wait_until(lambda: notified(lab), 40, "the change is notified")
+    cluster.wait_until(lambda: notified(lab)[1:], 40, "the fallback and the change are notified")
+    assert "Too few standbys or keepers acknowledge commits in time." in notified(lab)[0]
     screen = lab.monitor.failoverd("status").stdout
-    for text in (screen.splitlines()[0], notified(lab)[0]):
+    for text in (screen.splitlines()[0], notified(lab)[1]):
         assert "Commits are asynchronous. The standby pg2 is not streaming." in text
     assert "standby  not streaming" in screen
     assert lab.monitor.metric("failoverd_verdict", level="degraded") == 1
 
     lab.heal()
     cluster.wait_until(lambda: "All is well" in notified(lab)[-1], 120, "the return is notified")
-    assert len(notified(lab)) == 2, notified(lab)
+    assert len(notified(lab)) == 3, notified(lab)
 
 
 @pytest.mark.systemd

@@ -49,13 +49,13 @@ def fill_disk_without_standby(lab, synchronous):
     commit_without_standby(cluster, 1)
     disk.fill()
     fill(cluster.pg1, 40)
-    cluster.wait_until(lambda: not keeper_name(cluster.pg1), 30, "the keeper has disconnected")
     return cluster, disk
 
 
 @pytest.mark.campaign
 def test_strict_commits_wait_until_the_keepers_full_disk_is_freed(lab):
     cluster, disk = fill_disk_without_standby(lab, "strict")
+    cluster.wait_until(lambda: not keeper_name(cluster.pg1), 30, "the keeper has disconnected")
     assert_commits_wait(cluster, cluster.pg1)
     disk.free()
     cluster.ledger.wait_for(50, 60)
@@ -64,17 +64,20 @@ def test_strict_commits_wait_until_the_keepers_full_disk_is_freed(lab):
 
 
 @pytest.mark.campaign
-def test_managed_commits_are_asynchronous_until_the_keepers_full_disk_is_freed(lab):
-    cluster, disk = fill_disk_without_standby(lab, "managed")
-    cluster.pg1.wait_for_sql(NAMES, "", 60)
-    cluster.ledger.wait_for(50, 60)
-    disk.free()
-    cluster.wait_until(lambda: keeper_name(cluster.pg1), 60, "commits wait for the keeper again")
+def test_managed_commits_go_on_while_the_keepers_disk_is_full(lab):
+    cluster, _ = fill_disk_without_standby(lab, "managed")
+
+    def is_in_force():
+        return cluster.status()["synchronous"]["in_force"]
+
+    cluster.wait_until(lambda: not is_in_force(), 60, "failoverd has fallen back")
     cluster.ledger.wait_for(150, 60)
+    lab.heal()
+    wait_for_receivers(cluster.pg1)
+    cluster.wait_until(is_in_force, 90, "the fallback has ended")
     destroy_primary(cluster)
     cluster.wait_until_failed_over(90)
     cluster.assert_nothing_lost(cluster.pg2, enough=200)
-    assert asynchronous_commits(cluster, cluster.pg2)
 
 
 @pytest.mark.campaign
