@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+import time
 from pathlib import Path
 
 import pytest
@@ -27,7 +28,7 @@ from tests.lab.harness.machine import run
 from tests.lab.harness.operators.rebuild import base_backups, shell
 from tests.lab.harness.operators.safeguards import postmaster_pid
 from tests.lab.harness.services.etcd import Member, wait_for_store
-from tests.support.releases import PREVIOUS, ROOT
+from tests.support.releases import BEFORE_SYNCHRONOUS_DEFAULT, PREVIOUS, ROOT
 from tests.support.written import block
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(1800)]
@@ -35,7 +36,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest
 GATE_TEST = str(Path(__file__).with_name("test_start_gate_by_hand.py"))
 JOURNAL_TEST = str(ROOT / "tests/compatibility/test_stored_data.py")
 SYNCHRONOUS = {"synchronous": "managed"}
-"""Without this setting or the keeper, a lost host may take acknowledged commits with it."""
+"""The `setup` of 0.5.0 leaves replication asynchronous, so a lost host could take commits along."""
 WAL_MEGABYTES_PER_S = 0.5
 PATIENCE_S = 300
 """The limit for a rejoin or for arming the switch, whose retries back off on a busy machine."""
@@ -58,7 +59,15 @@ def type_commands(monitor, commands, *, check=True):
     return result
 
 
-def wait_for_version(cluster, monitor, version):
+def install_release(cluster, monitor, package, commands, version):
+    """Run the commands that install the package, and wait until its daemon runs.
+
+    A checkout keeps the last release's version until the next, so the files are compared too.
+    """
+    monitor.path(INSTALLED_FROM).write_bytes(package.read_bytes())
+    type_commands(monitor, commands)
+    installed_sums = monitor.run(["dpkg-query", "--control-show", "failoverd", "md5sums"]).stdout
+    assert installed_sums == run(["dpkg-deb", "--info", package, "md5sums"]).stdout
     cluster.wait_until(
         lambda: monitor.metric("failoverd_build_info", version=version),
         RECOVERY_S,
@@ -82,9 +91,8 @@ def undisturbed(cluster, during):
 
 
 def upgrade_package(cluster, monitor):
-    monitor.path(INSTALLED_FROM).write_bytes(debian_package().read_bytes())
-    type_commands(monitor, block("upgrade.md", "apt-get install ./", __file__))
-    wait_for_version(cluster, monitor, __version__)
+    commands = block("upgrade.md", "apt-get install ./", __file__)
+    install_release(cluster, monitor, debian_package(), commands, __version__)
 
 
 def upgrade(cluster, *monitors):
@@ -99,29 +107,26 @@ def run_setup(monitor, *, check=True):
 
 
 def update_scripts(cluster, monitor):
+    """Run `setup`, and return its output."""
     assert has_outdated_scripts(cluster)
     with undisturbed(cluster, "setup"):
-        run_setup(monitor)
+        output = run_setup(monitor).stdout
         cluster.wait_until_protected(PATIENCE_S)
     assert not has_outdated_scripts(cluster)
-
-
-NEW_KEY = "max_commit_stall"
-"""The key that `setup` writes and the previous release does not know."""
+    return output
 
 
 def downgrade(cluster, *, restores_journal):
     monitor = cluster.monitor
     journal = block("upgrade.md", "journal-before-", JOURNAL_TEST).splitlines()
-    monitor.path(INSTALLED_FROM).write_bytes(debian_package_of(PREVIOUS.commit).read_bytes())
+    package = debian_package_of(PREVIOUS.commit)
     with undisturbed(cluster, "the downgrade"):
         monitor.systemctl("stop", "failoverd")
         for server in cluster.servers:
             server.run(["sh", "-ec", block("manual-setup.md", "--release", GATE_TEST)])
-        monitor.run(["sed", "-i", f"/{NEW_KEY}/d", "/etc/failoverd/config.yaml"])
         type_commands(monitor, "\n".join(journal if restores_journal else journal[:-1]))
-        type_commands(monitor, block("upgrade.md", "--allow-downgrades", __file__))
-        wait_for_version(cluster, monitor, PREVIOUS.version)
+        commands = block("upgrade.md", "--allow-downgrades", __file__)
+        install_release(cluster, monitor, package, commands, PREVIOUS.version)
         cluster.wait_until_protected(PATIENCE_S)
     assert not has_outdated_scripts(cluster)
     cluster.sync()  # The older release's setup does not flush what it installs.
@@ -138,11 +143,15 @@ def start_load(cluster):
     cluster.sync()
 
 
-def fail_over(cluster, fault):
-    """Apply the fault to the primary, and return that node once it is replaced without a loss."""
+def wait_for_guarantee(cluster):
     cluster.wait_until(
         lambda: cluster.status()["synchronous"]["in_force"], RECOVERY_S, "the guarantee is in force"
     )
+
+
+def fail_over(cluster, fault):
+    """Apply the fault to the primary, and return that node once it is replaced without a loss."""
+    wait_for_guarantee(cluster)
     old, (new,) = cluster.primary, cluster.standbys
     fault(old)
     cluster.wait_until(lambda: cluster.primary is new, RECOVERY_S, f"{new.name} takes over")
@@ -152,7 +161,7 @@ def fail_over(cluster, fault):
     return old
 
 
-def finish_recovery(cluster):
+def wait_for_rejoin(cluster):
     cluster.wait_until_protected(PATIENCE_S)
     cluster.wait_until(
         lambda: all(node["job"] == "ok" for node in cluster.status()["nodes"].values()),
@@ -160,6 +169,10 @@ def finish_recovery(cluster):
         "the daemon has finished the rejoin",
     )
     cluster.monitor.failoverd("ack")
+
+
+def finish_recovery(cluster):
+    wait_for_rejoin(cluster)
     cluster.assert_never_two_primaries()
     cluster.assert_nothing_lost()
 
@@ -176,6 +189,86 @@ def installed(lab, package, kind=PackagedCluster):
     cluster.prepare_login()
     install(cluster.monitor, package)
     return cluster
+
+
+def replication_of(cluster):
+    """Return the daemon's `synchronous`, and whether it runs a keeper."""
+    status = cluster.status()
+    return status["synchronous"]["mode"], status["keeper"] is not None
+
+
+def asynchronous_cluster(lab):
+    cluster = installed(lab, debian_package_of(BEFORE_SYNCHRONOUS_DEFAULT))
+    set_up(cluster)
+    start_load(cluster)
+    return cluster
+
+
+def upgrade_without_converting(cluster):
+    upgrade(cluster, cluster.monitor)
+    assert replication_of(cluster) == ("unmanaged", False)
+    assert [server.sql("show synchronous_standby_names") for server in cluster.servers] == ["", ""]
+    status = cluster.monitor.failoverd_output("status")
+    assert "can lose commits" in status
+    assert "failoverd setup" in status
+
+
+def convert(cluster):
+    output = update_scripts(cluster, cluster.monitor)
+    assert re.search(r"Each commit takes about [\d.]+ ms longer", output), output
+    assert replication_of(cluster) == ("managed", True)
+    assert "can lose commits" not in cluster.monitor.failoverd_output("status")
+
+
+def test_asynchronous_cluster_fails_over_after_the_upgrade_and_loses_nothing_once_converted(lab):
+    cluster = asynchronous_cluster(lab)
+    upgrade_without_converting(cluster)
+    pg1, pg2 = cluster.servers
+    cluster.power_off(pg1)
+    cluster.wait_until(lambda: cluster.primary is pg2, RECOVERY_S, "pg2 takes over")
+    cluster.write_wal(pg2, WAL_MEGABYTES_PER_S)
+    cluster.power_on(pg1)
+    wait_for_rejoin(cluster)
+    assert replication_of(cluster) == ("unmanaged", False)
+
+    convert(cluster)
+    wait_for_guarantee(cluster)
+    converted_at = time.time()
+    cluster.ledger.wait_for(20)
+    cluster.power_off(pg2)
+    cluster.wait_until(lambda: cluster.primary is pg1, RECOVERY_S, "pg1 takes over")
+    cluster.assert_never_two_primaries()
+    assert not any(cluster.lost_commits(client, converted_at) for client in cluster.clients)
+
+
+def test_converted_cluster_is_downgraded_to_the_journal_from_before_the_upgrade(lab):
+    cluster = asynchronous_cluster(lab)
+    cluster.monitor.failoverd("switchover", "--yes", timeout_s=120)
+    cluster.wait_until_protected(PATIENCE_S)
+    cluster.write_wal(cluster.primary, WAL_MEGABYTES_PER_S)
+    upgrade_without_converting(cluster)
+    convert(cluster)
+    downgrade(cluster, restores_journal=True)
+    assert "pg2" in cluster.monitor.failoverd("history").stdout
+    assert replication_of(cluster) == ("managed", True)
+    fail_over(cluster, cluster.power_off)
+
+
+@pytest.mark.parametrize("mode", ["managed", "strict"])
+def test_written_synchronous_fails_over_after_the_upgrade_and_setup_keeps_it(lab, mode):
+    has_keeper = mode == "strict"
+    cluster = installed(lab, debian_package_of(BEFORE_SYNCHRONOUS_DEFAULT))
+    set_up(cluster, "--keeper" if has_keeper else "")
+    if not has_keeper:
+        cluster.reconfigure(SYNCHRONOUS)
+    start_load(cluster)
+    file = cluster.monitor.etc / "config.yaml"
+    text = file.read_text()
+
+    upgrade(cluster, cluster.monitor)
+    survive_power_cut(cluster)
+    update_scripts(cluster, cluster.monitor)
+    assert (file.read_text(), replication_of(cluster)) == (text, (mode, has_keeper))
 
 
 def begin_long_rejoin(cluster):
@@ -319,7 +412,6 @@ def health_statuses(cluster):
 def test_new_cluster_is_downgraded_in_epoch_0_and_again_with_the_old_journal(lab):
     cluster = installed(lab, debian_package())
     set_up(cluster, "--health-port 8008 --no-keeper")
-    cluster.reconfigure(SYNCHRONOUS)
     start_load(cluster)
     (epoch_file,) = (cluster.primary.home / ".failoverd").glob("*.epoch")
     assert re.fullmatch(r"0\n\w+\n", epoch_file.read_text())
