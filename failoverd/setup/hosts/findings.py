@@ -42,6 +42,8 @@ class Server:
     """How much more WAL its replication slots may retain, or "" if the free space is unknown."""
     failed_upgrade: str = ""
     """The log directory of a pg_upgrade that has left this server incomplete, or ""."""
+    patroni_settings: str = ""
+    """The JSON of the dynamic configuration that Patroni last saved in the data directory."""
 
     @property
     def major(self) -> int:

@@ -137,6 +137,7 @@ for process in /proc/[0-9]*; do
 	for log in "$data_dir"/pg_upgrade_output.d/*/log/pg_upgrade_utility.log; do
 		[ ! -f "$log" ] || ! grep -q 'pg_resetwal" -f -x ' "$log" || grep -q 'pg_resetwal" -o ' "$log" || say failed_upgrade "${log%/*}"
 	done
+	say patroni_settings "$(cat "$data_dir/patroni.dynamic.json" 2>/dev/null)"
 	ask
 done
 

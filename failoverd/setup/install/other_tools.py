@@ -6,6 +6,7 @@ Source: repmgr.conf.sample; Patroni documentation, "YAML Configuration Settings"
 from __future__ import annotations
 
 import ipaddress
+import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -14,7 +15,7 @@ from typing import Any, Literal
 import yaml
 
 from failoverd.setup.hosts.addresses import resolved
-from failoverd.setup.hosts.findings import Found
+from failoverd.setup.hosts.findings import Found, Member
 from failoverd.setup.hosts.shell import SetupError
 
 TOOLS = {"repmgrd": "repmgr", "pg_autoctl": "pg_auto_failover", "pacemakerd": "Pacemaker"}
@@ -39,6 +40,25 @@ def hand_over(tool: str) -> str:
         "Then remove `mode: observe` from the `failover` section, and run:\n"
         "  failoverd reload\n  failoverd check"
     )
+
+
+def patroni_replication(primary: Member) -> tuple[str, int] | None:
+    """Return the `synchronous` and the count that match a running Patroni's `synchronous_mode`.
+
+    Return None unless that mode is on, and so has written the server's synchronous_standby_names.
+    """
+    try:
+        settings = json.loads(primary.server.patroni_settings)
+        count = max(1, int(settings.get("synchronous_node_count", 1)))
+    except (ValueError, TypeError, AttributeError):
+        return None
+    is_on, is_strict = (
+        str(settings.get(key)).lower() in ("true", "on", "yes", "1", "quorum")
+        for key in ("synchronous_mode", "synchronous_mode_strict")
+    )
+    if not (is_on and "patroni" in primary.host.managers):
+        return None
+    return "strict" if is_strict else "managed", count
 
 
 _SETTING = re.compile(r"^\s*(\w+)\s*=\s*'?((?:[^'#\n]|'')*?)'?\s*(?:#.*)?$", re.MULTILINE)

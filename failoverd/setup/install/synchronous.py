@@ -2,7 +2,8 @@
 
 The default is `managed`, with the keeper wherever one can run. Without `--keeper`, a written
 `synchronous` and an operator's own synchronous_standby_names stay as they are, and nothing that
-prevents the default fails the setup.
+prevents the default fails the setup. A value that Patroni maintains is not the operator's own:
+once Patroni is gone, nobody would drop a lost standby from it.
 """
 
 from __future__ import annotations
@@ -13,13 +14,16 @@ from dataclasses import replace
 from failoverd.config.replication import is_synchronous_written
 from failoverd.core.failover.default_replication import is_operators_own
 from failoverd.core.failover.sync_setting import is_in_own_format
+from failoverd.setup.editing.config_edit import load_text
 from failoverd.setup.editing.missing_lines import CONFIG, configuration_lines
 from failoverd.setup.editing.templates import Templates
+from failoverd.setup.editing.yaml_edit import with_additions
 from failoverd.setup.execution.installed import live_daemons
 from failoverd.setup.hosts.findings import Member, known_addresses
 from failoverd.setup.hosts.shell import SetupError
 from failoverd.setup.install import keeper
 from failoverd.setup.install.draft import Draft
+from failoverd.setup.install.other_tools import patroni_replication
 from failoverd.setup.install.run import Run
 from failoverd.setup.steps import steps
 from failoverd.setup.steps.synchronous import SETTING, names_keeper, noted_mode
@@ -30,9 +34,11 @@ def with_synchronous(
     run: Run, draft: Draft, servers: Sequence[Member], templates: Templates
 ) -> Draft:
     """Return the draft with its kind of replication. Raises SetupError only for `--keeper`."""
+    inherited = "" if draft.exists else inherited_mode(servers)
+    if patroni := None if draft.exists else patroni_replication(servers[0]):
+        inherited, draft = patroni[0], _with_count(draft, patroni[1])
     cluster, say = draft.cluster, run.dialogue.say
     is_written = is_synchronous_written(cluster)
-    inherited = "" if draft.exists else inherited_mode(servers)
     if run.options.keeper and not (is_written and cluster.keeper):
         mode = inherited or "strict"
         try:
@@ -47,7 +53,7 @@ def with_synchronous(
         return draft
     if draft.exists and _lacks_a_server(draft, servers):
         return draft  # This run is a repair, and the keeper could not log in to that server.
-    if reason := _why_unmanaged(run, draft, servers):
+    if not patroni and (reason := _why_unmanaged(run, draft, servers)):
         say(f"\n{reason}")
         if draft.exists:
             return draft
@@ -64,6 +70,14 @@ def inherited_mode(servers: Sequence[Member]) -> str:
         return ""
     # Version 0.5.0 left no note, and wrote the setting on standbys only for `strict`.
     return "strict" if all(map(names_keeper, settings[1:])) else "managed"
+
+
+def _with_count(draft: Draft, count: int) -> Draft:
+    """Return a new draft with that `synchronous_count`, or with as many as there are standbys."""
+    count = min(count, len(draft.cluster.nodes) - 1)
+    keys = {"clusters": {draft.name: {"synchronous_count": count}}}
+    text = (count > 1 and with_additions(draft.text, keys)) or draft.text
+    return replace(draft, text=text, cluster=load_text(text).clusters[draft.name])
 
 
 def _lacks_a_server(draft: Draft, servers: Sequence[Member]) -> bool:
@@ -131,12 +145,20 @@ def _default_offer(
             ]
         else:
             return offer
-    offer = keeper.without_keeper(draft.text, draft.name, "managed")
+    if names_keeper(servers[0].server.sql["synchronous"]):
+        mode = "managed"  # Without its keeper, `strict` would stall where it did not before.
+    offer = keeper.without_keeper(draft.text, draft.name, mode)
+    otherwise = "stall" if mode == "strict" else "become asynchronous"
     lines = [
-        "Commits will wait for a standby, and become asynchronous while none keeps up:",
+        f"Commits will wait for a standby, and {otherwise} while none keeps up:",
         f"  - {_standby_latency(servers)}",
-        "  - The setting is `synchronous: managed`.",
+        f"  - The setting is `synchronous: {mode}`.",
     ]
+    if load_text(draft.text).daemon.leadership.kind != "none":
+        notes = [
+            "There is no keeper, because it does not work with several daemons.",
+            "The leader's file decides, so run this on each daemon's host: failoverd setup",
+        ]
     return replace(offer, explanation="\n".join([*lines, *notes]))
 
 

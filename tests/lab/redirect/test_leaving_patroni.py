@@ -55,10 +55,11 @@ def set_up_beside_patroni(monitor, command):
     return output
 
 
-def test_haproxy_follows_a_crash_after_patroni_has_been_replaced(lab):
+@pytest.mark.parametrize("synchronous", [False, True], ids=["asynchronous", "synchronous_mode"])
+def test_haproxy_follows_a_crash_after_patroni_has_been_replaced(lab, synchronous):
     if not patroni.is_installed():
         pytest.skip("Patroni cannot be installed here")
-    cluster = MovingCluster.build(lab)
+    cluster = MovingCluster.build(lab, synchronous=synchronous)
     monitor, (pg1, pg2), proxy = cluster.monitor, cluster.servers, PatroniStyleProxy(lab)
 
     def wait_for_pools(primary, *replicas):
@@ -113,12 +114,20 @@ def test_haproxy_follows_a_crash_after_patroni_has_been_replaced(lab):
     status, output = type_on(monitor, f"{manual('--from')} --yes")
     (lab.directory / "last-setup.txt").write_text(output)
     assert (status, "remove `mode: observe`" in output) == (0, True), output
+    assert (cluster.status()["synchronous"]["mode"], cluster.has_keeper) == ("managed", True)
     InstalledCluster.wait_until_protected(cluster)
     status, output = type_on(monitor, "failoverd check")
     assert status == 0, output
     assert "start_gate" not in output
     cluster.wait_until_protected()
     assert cluster.promotions() == []
+
+    # Patroni's last synchronous_standby_names is still in postgresql.conf.
+    pg2.systemctl("stop", pg2.service)
+    cluster.wait_for_writes(30)
+    pg2.systemctl("start", pg2.service)
+    InstalledCluster.wait_until_protected(cluster)
+    wait_for_pools("pg1", "pg2")
 
     timeline = cluster.status()["timeline"]
     cluster.kill_postmasters(pg1)

@@ -172,6 +172,48 @@ def test_own_setting_or_a_wait_for_delayed_replay_prevents_the_default(decide, s
     assert written_keys(decide(sql=sql, keeper=True)) == ("strict", True)
 
 
+def under_patroni(settings, managers=("patroni",)):
+    def found(servers):
+        primary, *standbys = with_third(servers)
+        server = replace(primary.server, patroni_settings=settings)
+        return [
+            replace(primary, server=server, host=replace(primary.host, managers=managers)),
+            *standbys,
+        ]
+
+    return found
+
+
+@pytest.mark.parametrize(
+    ("found", "mode", "count"),
+    [
+        (under_patroni('{"synchronous_mode": true}'), "managed", 1),
+        (
+            under_patroni('{"synchronous_mode": "quorum", "synchronous_node_count": 2}'),
+            "managed",
+            2,
+        ),
+        (under_patroni('{"synchronous_mode": "on", "synchronous_node_count": 9}'), "managed", 2),
+        (under_patroni('{"synchronous_mode": true, "synchronous_mode_strict": true}'), "strict", 1),
+        (under_patroni('{"synchronous_mode": false, "synchronous_node_count": 2}'), "unmanaged", 1),
+        (under_patroni('{"synchronous_mode": true}', managers=()), "unmanaged", 1),
+        (under_patroni('{"synchronous_mode": tr'), "unmanaged", 1),
+        (under_patroni("[]"), "unmanaged", 1),
+    ],
+)
+@pytest.mark.parametrize("has_keeper", [True, False])
+def test_setting_that_patroni_maintains_is_taken_over(decide, found, mode, count, has_keeper):
+    flags = {} if has_keeper else {"keeper": False}
+    draft = decide(THREE, ({"synchronous": "pg2"},), exists=False, found=found, **flags)
+    assert written_keys(draft) == (mode, has_keeper and mode != "unmanaged")
+    assert cluster_of(draft.text).synchronous_count == count
+
+
+def test_conversion_with_several_daemons_names_the_step_for_the_others(decide, capsys):
+    decide(daemon=ETCD)
+    assert "on each daemon's host: failoverd setup" in capsys.readouterr().out
+
+
 def test_cluster_is_not_converted_while_a_node_is_away(decide):
     assert written_keys(decide(THREE)) == (None, False)
 
@@ -355,6 +397,7 @@ def test_keeper_in_the_configuration_gets_its_rule_on_every_node_and_the_privile
         ((noted("managed", OWN),), {}, ("managed", True)),
         ((noted("strict", {}),), {}, ("managed", True)),
         ((NAMED, NAMED), {"keeper": False}, ("managed", False)),
+        ((noted("strict", OWN),), {"keeper": False}, ("strict", False)),
     ],
 )
 def test_new_monitor_takes_over_the_replication_of_a_lost_one(decide, sql, options, expected):
