@@ -2,7 +2,8 @@
 
 Four pairs on hosts that really boot are measured over the same period: one that nobody monitors,
 one as `failoverd setup` leaves it, and two under Patroni with one etcd. Of those, one polls every
-second, as failoverd does, and one has the default settings, which poll every 10 s.
+second, as failoverd does, and one has the default settings, which poll every 10 s. All four are
+asynchronous, so no keeper runs.
 
 Every process counts, including systemd, sshd and PostgreSQL. The figures are shares of one core.
 

@@ -1,6 +1,6 @@
 """Measure what being watched costs a primary whose host has only a share of a core. Requires root.
 
-Three pairs on hosts that really boot run side by side: one that nobody watches, one as
+Three asynchronous pairs on hosts that really boot run side by side: one that nobody watches, one as
 `failoverd setup` leaves it, and one under Patroni with its default settings. Each primary is
 throttled to the same share at the same time, under the lab's light client or a saturating pgbench.
 

@@ -28,7 +28,7 @@ class Debian13Cluster(PackagedDebian13Cluster):
 def test_synchronous_cluster_fails_over_and_back(lab):
     cluster = Debian13Cluster.before_setup(lab)
     cluster.repeat_setup()
-    cluster.repeat_setup("--keeper")
+    assert cluster.has_keeper
     for server in cluster.servers:
         assert server.show("TriggeredBy", "ssh.service") == "ssh.socket"
         with server.path(f"/etc/postgresql/{MAJOR}/main/postgresql.conf").open("a") as conf:

@@ -45,8 +45,10 @@ def verdicts(user):
 
 
 def start_daemon(user):
-    with (user.lab.monitor.etc / "config.yaml").open("a") as file:
-        file.write("    rejoin_delay: 0s\n    failover: {cooldown: 0s}\n")
+    """Start it with asynchronous replication, so that only the salvage can save the last WAL."""
+    file = user.lab.monitor.etc / "config.yaml"
+    text = file.read_text().replace("synchronous: managed", "synchronous: unmanaged")
+    file.write_text(f"{text}    rejoin_delay: 0s\n    failover: {{cooldown: 0s}}\n")
     user.types("failoverd run >/var/lib/failoverd/log 2>&1 </dev/null &")
     user.lab.add_evidence(lambda: user.types("tail -n 30 /var/lib/failoverd/log").stdout)
     user.lab.add_evidence(lambda: user.types("failoverd status; failoverd check").stdout)
@@ -55,7 +57,8 @@ def start_daemon(user):
 
 def full_pass(user):
     pg1, pg2 = user.lab.servers
-    done = user.types("failoverd setup pg1 pg2 --yes --applications direct --no-auto-recovery")
+    options = "--yes --applications direct --no-auto-recovery --no-keeper"
+    done = user.types(f"failoverd setup pg1 pg2 {options}")
     assert done.returncode == 0, done.stdout + done.stderr
     assert "were not listed" not in done.stdout
     start_daemon(user)

@@ -287,6 +287,8 @@ def take_over_and_upgrade(cluster, control):
     assert (cluster.is_synchronous, cluster.has_keeper) == (True, True)
     assert list(process_ids(cluster)[1:]) == servers
     assert (cluster.monitor.etc / "password").read_text() == password
+    cluster.wait_until_protected()
+    assert_converged(control)
 
 
 def remove_a_running_node(cluster, control):
@@ -360,6 +362,7 @@ def cluster_of_the_earlier_release(lab):
     cluster.create_cluster()
     cluster.prepare_login()
     install(cluster.monitor, debian_package_of(PREVIOUS.commit))
+    cluster.has_defaults = True
     cluster.repeat_setup()
     cluster.start_clients(**LIGHT_LOAD)
     cluster.wait_until_protected()
