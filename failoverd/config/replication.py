@@ -22,8 +22,10 @@ def with_replication(cluster: Cluster, daemon: Daemon, *, is_managed: bool) -> C
     if not is_managed:
         update = {"synchronous": "unmanaged", "synchronous_from": "any", "keeper": None}
         return cluster.model_copy(update=update)
-    has_keeper = not (why_no_keeper(cluster, daemon) or _shares_host_with_some_nodes(cluster))
-    keeper = cluster.keeper or (Keeper() if has_keeper else None)
+    keeper = cluster.keeper
+    is_possible = not (why_no_keeper(cluster, daemon) or _shares_host_with_some_nodes(cluster))
+    if is_possible and "keeper" not in cluster.model_fields_set:
+        keeper = Keeper()
     return cluster.model_copy(update={"synchronous": cluster.synchronous, "keeper": keeper})
 
 

@@ -79,12 +79,13 @@ def test_keeper_section_needs_no_synchronous_key(configured):
     "keys",
     [
         {},
+        {"keeper": None, **ROLE},
         {"daemon": ETCD, **ROLE},
         {"failover": {"salvage": False}, **ROLE},
         {"nodes": nodes(site="east"), **ROLE},
         {"nodes": nodes() | {PG1: {"host": HOSTS[PG1], "transport": "local"}}, **ROLE},
     ],
-    ids=["no role", "several daemons", "no salvage", "unknown site", "on a database host"],
+    ids=["no role", "declined", "several daemons", "no salvage", "unknown site", "database host"],
 )
 def test_standbys_alone_acknowledge_where_no_keeper_can_run(configured, keys):
     setup = configured(**keys)
