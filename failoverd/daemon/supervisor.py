@@ -193,9 +193,9 @@ class Supervisor:
     def _awaits_last_probe(self) -> bool:
         if self._stop_requested_at is None or self._is_restart or not self._journaled.leads:
             return False
-        now = clock.monotonic()
-        is_new = awaits_probe_before_fallback(self.machine, self.policy, now)
-        return is_new or awaits_probe_before_stop(self.machine, self._stop_requested_at, now)
+        times = self._stop_requested_at, clock.monotonic()
+        is_unseen = awaits_probe_before_fallback(self.machine, self.policy, *times)
+        return is_unseen or awaits_probe_before_stop(self.machine, *times)
 
     @property
     def in_procedure(self) -> bool:

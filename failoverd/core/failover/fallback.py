@@ -9,17 +9,18 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.diagnosis.diagnosis import has_write_failed
-from failoverd.core.facts.sync_guarantee import Fallback
-from failoverd.core.facts.values import Instant, Timeline
+from failoverd.core.diagnosis.diagnosis import SEEN_DEAD, has_write_failed
+from failoverd.core.facts.sync_guarantee import NAMED, Fallback
+from failoverd.core.facts.values import Instant, NodeName, Timeline
+from failoverd.core.failover.adoption import is_promoted_by_daemon
 from failoverd.core.failover.kept_wal import observed_keeper
 from failoverd.core.failover.sync_setting import may_lower_setting, setting_at_promotion
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state.machine import Machine, mode_of
-from failoverd.core.state.states import Promoting, Settling, Watching
+from failoverd.core.state.states import Blocked, Promoting, Settling
 
-NEW_PRIMARY_PROBE_S = 5.0
-"""How long a stopping daemon waits for the end of a redirect, and then for its first probe."""
+PROBE_BEFORE_STOP_S = 5.0
+"""How long a stopping daemon waits for the end of a redirect, and for a probe that succeeds."""
 
 
 def may_fall_back(machine: Machine, policy: Policy) -> bool:
@@ -31,9 +32,21 @@ def may_fall_back(machine: Machine, policy: Policy) -> bool:
     if is_passive or not may_lower_setting(machine, policy) or machine.memory.primary is None:
         return False
     is_failing = machine.memory.commit_stall or has_write_failed(machine.primary_report, policy)
-    others = filter(None, map(machine.view.server, machine.other_writers))
-    has_successor = any(server.timeline > machine.memory.timeline for server in others)
+    has_successor = any(_may_have_taken_over(machine, node) for node in machine.other_writers)
     return not (is_failing or has_successor or machine.in_procedure or machine.frozen_by_others)
+
+
+def _may_have_taken_over(machine: Machine, node: NodeName) -> bool:
+    """Return whether a writable node may be the real primary, which must get no second one.
+
+    A node that was promoted by hand is not, as long as its own commits wait for a receiver in vain.
+    """
+    server = machine.view.server(node)
+    if server is None or server.timeline <= machine.memory.timeline:
+        return False
+    has_receiver = any(sender.sync_state in NAMED for sender in server.senders)
+    can_commit = has_receiver or not server.synchronous_standby_names
+    return can_commit or is_promoted_by_daemon(machine, node)
 
 
 def with_fallback(machine: Machine, *, needs_standby: bool = False) -> Machine:
@@ -53,13 +66,18 @@ def note_asynchronous_promotion(machine: Machine, policy: Policy) -> Machine:
     return machine if machine.fallback == fallback else replace(machine, fallback=fallback)
 
 
-def awaits_probe_before_fallback(machine: Machine, policy: Policy, now: Instant) -> bool:
-    """Return whether a stopping daemon has yet to see what a new primary's commits wait for."""
+def awaits_probe_before_fallback(
+    machine: Machine, policy: Policy, requested_at: Instant, now: Instant
+) -> bool:
+    """Return whether a stopping daemon has yet to see what the primary's commits wait for."""
     if not (policy.keeper and may_fall_back(machine, policy)):
         return False
-    is_unseen = isinstance(machine.state, Watching) and not machine.primary_report.writable
-    is_new = is_unseen or isinstance(machine.state, Settling)
-    return is_new and now < machine.entered_at + NEW_PRIMARY_PROBE_S
+    if isinstance(machine.state, Settling):
+        return now < machine.entered_at + PROBE_BEFORE_STOP_S
+    is_down = machine.diagnosis in SEEN_DEAD or isinstance(machine.state, Blocked)
+    if is_down or machine.primary_report.writable or has_prompt_standby(machine, policy):
+        return False
+    return now < max(requested_at, machine.memory.primary_since) + PROBE_BEFORE_STOP_S
 
 
 def update_fallback(machine: Machine, policy: Policy) -> Machine:

@@ -8,6 +8,7 @@ import pytest
 
 from failoverd.core.facts.cluster import ControlState, Outcome
 from failoverd.core.facts.keeper import KeeperReport, KeeperState
+from failoverd.core.facts.reserved_names import FROZEN_SLOT
 from failoverd.core.facts.values import Lsn, WallTime
 from failoverd.core.failover.fallback import awaits_probe_before_fallback
 from failoverd.core.failover.incident_elections import trial_election
@@ -433,17 +434,19 @@ def test_promotion_without_any_receiver_is_journaled_as_a_fallback():
     assert daemon.machine.fallback is not None
 
 
-def test_daemon_that_stops_during_a_failover_first_sees_the_new_primary():
-    def is_waiting():
-        return awaits_probe_before_fallback(daemon.machine, MANAGED, daemon.now.monotonic)
+def delays_stop(daemon, for_s=0):
+    now = daemon.now.monotonic
+    return awaits_probe_before_fallback(daemon.machine, MANAGED, now, now + for_s)
 
+
+def test_daemon_that_stops_during_a_failover_first_sees_the_new_primary():
     daemon = with_keeper(MANAGED).powered_off().froze_keeper(kept()).answered(Salvage, NOTHING)
     daemon.answered(Promote, Promoted(WORDS)).answered(Confirm, CONFIRMED)
-    assert is_waiting()
+    assert delays_stop(daemon)
     daemon.answered(Redirect, NOTHING)
-    assert is_waiting()
+    assert delays_stop(daemon)
     daemon.sees(gone(), healthy(timeline=2, sync=DORMANT, senders=(keeper_row(),)))
-    assert not is_waiting()
+    assert not delays_stop(daemon)
     assert daemon.happens(events.DaemonStops()).settings == {PG2: ""}
 
 
@@ -455,3 +458,32 @@ def test_status_prefers_the_return_of_a_lost_primary_to_a_node_that_lacks_its_co
     )
     assert "Unless pg1 can come back, keep pg2 as the primary" in screen
     assert "Keeping pg2 gives up the commits that pg2 lacks." in screen
+
+
+@pytest.mark.parametrize("rows", [(keeper_row(),), BOTH_ROWS], ids=["only the keeper", "standby"])
+def test_daemon_that_stops_after_a_lost_probe_waits_for_the_next_if_commits_need_its_host(rows):
+    has_standby = rows == BOTH_ROWS
+    primary, other = healthy(sync=WITH_KEEPER, senders=rows), standby() if has_standby else gone()
+    daemon = with_keeper(MANAGED).keeps_seeing(primary, other).sees(gone(), other)
+    assert delays_stop(daemon) is not has_standby
+    assert not delays_stop(daemon, for_s=5)
+    daemon.sees(primary, other)
+    assert not delays_stop(daemon)
+    assert daemon.happens(events.DaemonStops()).settings == ({} if has_standby else {PG1: ""})
+
+
+@pytest.mark.parametrize(
+    ("promoted", "settings"),
+    [
+        (healthy(timeline=2, sync=DORMANT), {PG1: ""}),
+        (healthy(timeline=2), {}),
+        (healthy(timeline=2, sync=DORMANT, senders=(keeper_row(),)), {}),
+        (healthy(timeline=2, sync=DORMANT, primary_slot_name=FROZEN_SLOT), {}),
+    ],
+    ids=["waiting", "asynchronous", "with a receiver", "promoted by another daemon"],
+)
+def test_primary_falls_back_beside_a_promoted_node_only_if_that_cannot_commit(promoted, settings):
+    daemon = with_keeper(MANAGED)
+    daemon.report = KeeperReport(KeeperState.CONNECTING, kept(), "connection refused")
+    daemon.keeps_seeing(healthy(sync=WITH_KEEPER, sync_waiters=1), promoted, polls=5)
+    assert daemon.settings == settings
