@@ -136,7 +136,7 @@ def later_primary_missing(machine: Machine, policy: Policy) -> str | None:
     """
     name = machine.only_writer
     server = machine.view.server(name)
-    if name is None or server is None or machine.memory.timeline:
+    if name is None or server is None:
         return None
     wal = machine.keeper_seen and machine.keeper_seen.wal
     if (
@@ -147,7 +147,7 @@ def later_primary_missing(machine: Machine, policy: Policy) -> str | None:
         fork = dict(server.history or ()).get(wal.timeline, Lsn(0))
         if wal.timeline < server.timeline and wal.end > fork:
             return f"{name} accepts writes, but may lack WAL that the keeper has, up to {wal.end}"
-    for other in machine.view.others(name):
+    for other in () if machine.memory.timeline else machine.view.others(name):
         facts = other.host.facts
         if facts is None or facts.system_identifier != server.system_identifier:
             continue
@@ -470,7 +470,7 @@ def reverting(
             pass
     # If another node may have been promoted, do not start the old primary or remove its guard.
     rivals = (*machine.unexpected_writers, *machine.unfenced_successors)
-    barred = bool(rivals or machine.frozen_elsewhere)
+    barred = bool(rivals or machine.frozen_elsewhere or machine.stopped_successor)
     down = barred or state.stays_down or _is_lost_again(state, machine)
     if ((state.guard_owed and not down) or pending_thaws(machine)) and state.attempt < REVERTS:
         return state

@@ -39,3 +39,14 @@ def adopt_pg2(daemon, **more):
     new = promoted_by_hand(**more)
     daemon.sees(STOPPED, new).sees(STOPPED, new)
     return complete_adoption(fence_with_wal_up_to(daemon).sees(STOPPED, new))
+
+
+def promoted_by_daemon(**more):
+    """Describe a promoted node whose host has the record that only a daemon writes."""
+
+    def node(name, at):
+        report = promoted_by_hand(**more)(name, at)
+        facts = replace(report.host.facts, recorded_timeline=Timeline(2))
+        return replace(report, host=replace(report.host, facts=facts))
+
+    return node

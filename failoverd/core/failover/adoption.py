@@ -13,9 +13,8 @@ from dataclasses import replace
 from failoverd.core.diagnosis.diagnosis import SEEN_DEAD, Diagnosis, describe
 from failoverd.core.diagnosis.restores import highest_flushed
 from failoverd.core.facts.cluster import ControlState, Guard, NodeReport
-from failoverd.core.facts.divergence import fork_point, lineage
+from failoverd.core.facts.divergence import DivergenceCount, fork_point, lineage
 from failoverd.core.facts.evidence import FenceProof, Frozen, SavedSettings, WalEnd, WalLoss
-from failoverd.core.facts.reserved_names import FROZEN_SLOT
 from failoverd.core.facts.values import Instant, Lsn, NodeName, Now
 from failoverd.core.failover.election import Election, elect
 from failoverd.core.failover.incident_elections import (
@@ -73,20 +72,18 @@ def needs_no_fence(machine: Machine, policy: Policy) -> bool:
 
 
 def is_promoted_by_daemon(machine: Machine, node: NodeName) -> bool:
-    """Return whether the hosts show that another daemon, or a lost journal, made this failover."""
-    report, old, state = machine.view.report(node), machine.primary_report, machine.state
+    """Return whether the hosts show that another daemon, or a lost journal, made this failover.
+
+    A freeze or a guard does not show that, since this daemon or its watcher may have left it.
+    """
+    report, state = machine.view.report(node), machine.state
     retry = state.returns_to if isinstance(state, Blocked) else None
     if isinstance(retry, Fencing) and retry.refused_by_epoch:
         return True
     server, facts = report.server, report.host.facts
-    if server is None:
+    if server is None or facts is None or machine.kept_out(node) or node in machine.memory.forked:
         return False
-    is_frozen = server.primary_slot_name.startswith(FROZEN_SLOT) and node not in machine.saved
-    is_recorded = facts is not None and facts.recorded_timeline == server.timeline
-    is_fenced = old.has_our_guard and old.name not in machine.jobs
-    is_newer = facts is not None and facts.epoch > machine.epoch
-    is_own = machine.kept_out(node) or node in machine.memory.forked
-    return (is_frozen or is_recorded or is_fenced or is_newer) and not is_own
+    return facts.recorded_timeline == server.timeline or facts.epoch > machine.epoch
 
 
 def _is_demoted_whole(machine: Machine, node: NodeName) -> bool:
@@ -151,8 +148,9 @@ def why_not_to_adopt(machine: Machine, node: NodeName, policy: Policy) -> str:
     if obstacle := _obstacle(machine, node, fork, policy):
         return _refusal(node, obstacle)
     assert fork is not None
-    is_unread = old.name not in machine.divergences or _has_no_commit(machine, node)
-    if is_unread and old.host.look.ok:
+    count = machine.divergences.get(old.name, DivergenceCount())
+    is_unread = count.divergence is None and count.retry_at is None
+    if (is_unread or _has_no_commit(machine, node)) and old.host.look.ok:
         return ""
     election = _elect(machine, node, fork, None, policy)
     return "" if election.candidate else _refusal(node, _what_it_lacks(machine, node, election))

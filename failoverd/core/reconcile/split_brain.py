@@ -163,7 +163,7 @@ def _fence_replaced_nodes(machine: Machine, policy: Policy) -> Machine:
     if machine.memory.primary not in writers:
         return machine
     why = f"was promoted by hand, and lacks what {machine.memory.primary} has committed since"
-    if overtaken := {n: why for n in machine.unfenced_successors if _is_overtaken(machine, n)}:
+    if overtaken := {n: why for n in machine.memory.promoted_nodes if _is_overtaken(machine, n)}:
         forked = {**overtaken, **machine.memory.forked}
         machine = replace(machine, memory=replace(machine.memory, forked=forked))
     is_allowed = policy.on_split_brain is OnSplitBrain.FENCE

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from failoverd.core.facts.values import NodeName
 from failoverd.core.policy import Mode
@@ -22,6 +22,8 @@ class AdoptionChecks:
     fail: Callable[[str], None]
     has_commanded: bool = False
     """Whether an operator has given a command after the promotion by hand."""
+    primaries: dict[str, NodeName] = field(default_factory=dict[str, NodeName])
+    """The last primary that each daemon knew. Forgetting it must not skip the checks."""
 
     def stepped(self, d: Daemon, due: StepDone, *, is_excused: bool) -> None:
         """Check a step, unless daemons act independently or one has lost its journal."""
@@ -30,9 +32,10 @@ class AdoptionChecks:
             return
         is_choice = isinstance(due.event, Command) and hasattr(due.event, "node")
         self.has_commanded |= is_choice
-        old = before.memory.primary
-        if old is None or is_choice:
+        old = before.memory.primary or self.primaries.get(d.name)
+        if old is None or is_choice or not before.memory.timeline:
             return
+        self.primaries[d.name] = old
         for server in self.world.servers():
             if server.name == old or server.promoted_by != "a hand" or server.recovery:
                 continue

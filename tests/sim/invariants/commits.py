@@ -61,8 +61,8 @@ class CommitChecks:
         is_command = isinstance(due.event, events.OperatorAdopts)
         if new is not None and (new != old or is_command) and not due.after.memory.is_presumed:
             server = self.world.server(new)
-            if old is None and server.by_hand and not is_command:
-                # Without a journal, or in observe mode, the daemon cannot verify a promotion.
+            if server.by_hand and not (is_command or due.before.memory.timeline):
+                # Without a journal, the daemon cannot verify a promotion.
                 self._stray |= self._owed.difference(server.wal)
                 self._owed -= self._stray
             self._continues_on(server, "is adopted", is_accepted=is_command)

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import Guard, Outcome
+from failoverd.core.facts.cluster import ControlState, Guard, Outcome
 from failoverd.core.facts.commits import Activity
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.evidence import ProofKind
@@ -40,7 +40,7 @@ from failoverd.core.state.events import (
 )
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.results import DivergenceMeasured, Fenced, Thawed
-from failoverd.core.state.states import Blocked, Electing, Fencing
+from failoverd.core.state.states import Blocked, Electing, Fencing, Reverting
 from tests.support.builders import (
     FAILED,
     HERE,
@@ -63,13 +63,21 @@ from tests.support.builders import (
     streaming,
     watching,
 )
-from tests.support.failover_stages import blocked_without_proof, electing, salvaging
+from tests.support.failover_stages import (
+    blocked_without_proof,
+    electing,
+    failed_over,
+    salvaging,
+    three_failed_over,
+)
 from tests.support.keeper import KEPT, KeeperDaemon, kept, with_keeper
 from tests.support.promotion_by_hand import (
+    FORKED_HERE,
     STOPPED,
     adopt_pg2,
     complete_adoption,
     fence_with_wal_up_to,
+    promoted_by_daemon,
     promoted_by_hand,
 )
 
@@ -282,14 +290,8 @@ def test_node_is_stopped_only_by_an_active_daemon(daemon):
     assert PG2 not in keeps_seeing(daemon(), committing(5), NEW, polls=6).machine.jobs
 
 
-def promoted_by_daemon(name, at):
-    node = NEW(name, at)
-    facts = replace(node.host.facts, recorded_timeline=Timeline(2))
-    return replace(node, host=replace(node.host, facts=facts))
-
-
 def test_primary_of_another_daemon_is_not_stopped():
-    assert not keeps_seeing(watching(), committing(5), promoted_by_daemon, polls=6).asked(Fence)
+    assert not keeps_seeing(watching(), committing(5), promoted_by_daemon(), polls=6).asked(Fence)
 
 
 # The adoptions without a failover.
@@ -319,7 +321,7 @@ def test_old_primary_is_not_overwritten_after_an_unverified_adoption(way, commit
         daemon = keeps_seeing(watching(replace(REJOINS, mode=Mode.OBSERVE)), dead(), NEW)
     else:
         daemon = Daemon(REJOINS) if way == "no journal" else watching(REJOINS)
-        keeps_seeing(daemon, dead(), promoted_by_daemon)
+        keeps_seeing(daemon, dead(), promoted_by_daemon())
     assert daemon.machine.memory.primary == PG2
     assert daemon.machine.incident is None
     assert not rejoins_by_itself(daemon.machine, PG1, REJOINS)
@@ -335,3 +337,72 @@ def test_frozen_standby_is_thawed_after_a_refusal():
     keeps_seeing(daemon.answered(Thaw, Thawed(WORDS)), STOPPED, NEW, cut_off())
     assert isinstance(daemon.state, Blocked)
     assert not daemon.asked(Repoint)
+
+
+# What this daemon or its watcher has left is no sign of another daemon's failover.
+
+
+def keeper_ahead():
+    daemon = with_keeper(replace(KEPT, synchronous_strict=False))
+    daemon.report = KeeperReport(KeeperState.CONNECTING, kept(BEYOND))
+    return daemon
+
+
+def test_thaw_of_a_refused_node_does_not_adopt_it():
+    was_frozen = promoted_by_hand(primary_slot_name="failoverd_frozen_1")
+    daemon = keeper_ahead().powered_off().sees(gone(), was_frozen).froze_keeper(kept(BEYOND))
+    assert isinstance(daemon.state, Reverting)
+    keeps_seeing(daemon.answered(Thaw, Thawed(WORDS)), gone(), NEW)
+    assert daemon.machine.memory.primary == PG1 and not is_followed(daemon)
+
+
+def test_guard_of_the_dead_man_switch_does_not_replace_the_verification():
+    daemon = keeps_seeing(keeper_ahead().restarted(60), dead(guard=Guard.OURS), NEW)
+    assert daemon.machine.memory.primary == PG1 and not is_followed(daemon)
+
+
+def test_node_of_another_daemon_is_not_followed_without_the_keepers_wal():
+    assert not is_followed(keeps_seeing(keeper_ahead(), gone(), promoted_by_daemon()))
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_node_that_was_promoted_and_stopped_unseen_is_verified_when_it_starts(restarts):
+    daemon = keeper_ahead().loses_primary()
+    daemon = daemon.restarted(60) if restarts else daemon.answered(Fence, FAILED)
+    keeps_seeing(daemon, gone(), dead(ControlState.SHUT_DOWN, timeline=2))
+    assert daemon.machine.memory.primary == PG1
+    assert not is_followed(keeps_seeing(daemon, gone(), NEW))
+
+
+def test_adoption_is_tried_again_if_the_old_primarys_wal_could_not_be_read():
+    daemon = fence_with_wal_up_to(keeps_seeing(watching(), STOPPED, NEW), BEYOND)
+    (effect,) = (e for e in daemon.last.effects if isinstance(e, MeasureDivergence))
+    daemon.happens(Replied(daemon.machine.visit, effect, FAILED))
+    assert not keeps_seeing(daemon, STOPPED, NEW).asked(Fence)
+    for _ in range(3):
+        daemon.sees(STOPPED, NEW, after=60)
+    assert [fence.node for fence in daemon.asked(Fence)] == [PG1]
+
+
+# A promotion just after a failover.
+
+
+def committing_successor(name, at):
+    node = committing(5)(name, at)
+    facts = replace(node.server, timeline=2, history=FORKED_HERE)
+    return replace(node, server=facts, last_server=facts)
+
+
+@pytest.mark.parametrize("timeline", [2, 3])
+def test_fenced_node_that_is_started_and_promoted_is_stopped_again(timeline):
+    history = FORKED_HERE if timeline == 2 else (*FORKED_HERE, (2, FORKED_HERE[0][1]))
+    rival = healthy(HERE + 100, timeline=timeline, history=history)
+    daemon = keeps_seeing(failed_over(), dead(guard=Guard.OURS), committing_successor)
+    keeps_seeing(daemon, rival, committing_successor, polls=6)
+    assert [fence.node for fence in daemon.asked(Fence)] == [PG1]
+
+
+def test_other_standby_that_is_promoted_to_the_same_timeline_is_stopped():
+    old = dead(guard=Guard.OURS)
+    daemon = keeps_seeing(three_failed_over(), old, committing_successor, NEW, polls=6)
+    assert [fence.node for fence in daemon.asked(Fence)] == [PG3]

@@ -8,7 +8,6 @@ import pytest
 
 from failoverd.core.facts.cluster import ControlState, Outcome
 from failoverd.core.facts.keeper import KeeperReport, KeeperState
-from failoverd.core.facts.reserved_names import FROZEN_SLOT
 from failoverd.core.facts.values import Lsn, WallTime
 from failoverd.core.failover.fallback import awaits_probe_before_fallback
 from failoverd.core.failover.incident_elections import trial_election
@@ -51,6 +50,7 @@ from tests.support.keeper import (
     standby_row,
     with_keeper,
 )
+from tests.support.promotion_by_hand import promoted_by_daemon
 from tests.support.strict_pair import StrictPair, keeper
 
 MANAGED = replace(KEPT, synchronous_strict=False)
@@ -478,7 +478,7 @@ def test_daemon_that_stops_after_a_lost_probe_waits_for_the_next_if_commits_need
         (healthy(timeline=2, sync=DORMANT), {PG1: ""}),
         (healthy(timeline=2), {}),
         (healthy(timeline=2, sync=DORMANT, senders=(keeper_row(),)), {}),
-        (healthy(timeline=2, sync=DORMANT, primary_slot_name=FROZEN_SLOT), {}),
+        (promoted_by_daemon(sync=DORMANT), {}),
     ],
     ids=["waiting", "asynchronous", "with a receiver", "promoted by another daemon"],
 )
