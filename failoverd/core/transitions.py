@@ -469,8 +469,7 @@ def reverting(
         case _:
             pass
     # If another node may have been promoted, do not start the old primary or remove its guard.
-    rivals = (*machine.unexpected_writers, *machine.unfenced_successors)
-    barred = bool(rivals or machine.frozen_elsewhere or machine.stopped_successor)
+    barred = bool(machine.unexpected_writers or machine.may_be_replaced or machine.frozen_elsewhere)
     down = barred or state.stays_down or _is_lost_again(state, machine)
     if ((state.guard_owed and not down) or pending_thaws(machine)) and state.attempt < REVERTS:
         return state

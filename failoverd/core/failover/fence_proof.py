@@ -464,7 +464,7 @@ def while_fence_is_pending(
         # Skip the backoff if the old primary is writable while a promotion is pending.
         due = due or machine.memory.primary in machine.writers
         return fencing if due and not machine.unexpected_writers else state
-    if machine.stopped_successor or (machine.unfenced_successors and not machine.writers):
+    if machine.may_be_replaced and not machine.writers:
         return end_incident(fencing.primary, diagnosis)
     if machine.paused_by is not None:
         return give_up_fence(fencing, machine, machine.paused_by)

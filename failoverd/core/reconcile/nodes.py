@@ -41,9 +41,7 @@ def node_job_effects(machine: Machine) -> tuple[effects.Effect, ...]:
 def _effect_for_job(job: NodeJob, node: NodeName, machine: Machine) -> effects.Effect | None:
     """Return the next action for a node's background work, or None if that work must wait."""
     match job.job:
-        case Job.OWED_UNGUARD if not (
-            machine.other_writers or machine.unfenced_successors or machine.stopped_successor
-        ):
+        case Job.OWED_UNGUARD if not (machine.other_writers or machine.may_be_replaced):
             if _runs_under_our_guard(machine, node):
                 return effects.Unfence(node, machine.epoch)
             return effects.Unguard(node, machine.epoch, job.attempt)

@@ -374,6 +374,11 @@ class Machine:
         return max(successors, default=None) if memory.primary and not self.writers else None
 
     @property
+    def may_be_replaced(self) -> bool:
+        """Return whether someone else has promoted a node that could still become the primary."""
+        return bool(self.unfenced_successors or self.stopped_successor)
+
+    @property
     def frozen_elsewhere(self) -> list[NodeName]:
         """Return the standbys that another daemon has detached from their upstream."""
         observed = {

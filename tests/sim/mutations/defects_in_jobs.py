@@ -38,7 +38,7 @@ OTHERS = [
     *of(
         ("late-thaw", "            in_time = reply.visit >= machine.freezes_from\n", "            in_time = True\n",
          "A thaw of before a freeze is taken for one of after it."),
-        ("unguard-beside-a-writer", "        case Job.OWED_UNGUARD if not (machine.other_writers or machine.unfenced_successors):\n", "        case Job.OWED_UNGUARD:\n",
+        ("unguard-beside-a-writer", "        case Job.OWED_UNGUARD if not (machine.other_writers or machine.may_be_replaced):\n", "        case Job.OWED_UNGUARD:\n",
          "A guard is taken back although another node takes writes."),
         ("comes-back-unfenced", "        case Job.QUARANTINED if _takes_writes_again(machine, node):\n", "        case Job.QUARANTINED if False:\n",
          "An old primary that comes back is not fenced."),

@@ -88,7 +88,7 @@ MACHINE = of(
     ),
     (
         "unfence-beside-a-writer",
-        "    barred = bool(rivals or machine.frozen_elsewhere)",
+        "    barred = bool(machine.unexpected_writers or machine.may_be_replaced or machine.frozen_elsewhere)",
         "    barred = False",
         "On the way back a primary beside the old one does not count.",
     ),
