@@ -9,6 +9,7 @@ import pytest
 from failoverd.core.facts.cluster import SyncBypass
 from failoverd.demo import postgres
 from tests.cluster.harness import servers
+from tests.cluster.harness.link import link_to
 from tests.cluster.harness.waiting_commits import await_waiters, require, session, sql_probe
 
 INSERT = "insert into orders default values"
@@ -80,3 +81,29 @@ async def test_remote_apply_of_a_role_or_database_is_reported_but_is_no_bypass(c
         SyncBypass("", "template1", "remote_apply"),
         SyncBypass("shop", "", "remote_apply"),
     )
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("slot", ["", "own"])
+async def test_only_a_slot_keeps_a_reconnected_standby_from_being_a_quorum_of_two(cluster, slot):
+    primary, standby = cluster.pg1, cluster["pg2"]
+    postgres.sql(primary, "select pg_create_physical_replication_slot('own', true)")
+    earlier = postgres.sql(primary, "select pid from pg_stat_replication")
+    require(primary, "ANY 2 (pg2, absent)")
+    with link_to(primary.port) as link, session(primary, INSERT):
+        await_waiters(primary)
+        conninfo = f"host=127.0.0.1 port={link.port} user=postgres application_name=pg2"
+        postgres.sql(
+            standby,
+            f"alter system set primary_conninfo = '{conninfo}';"
+            f" alter system set primary_slot_name = '{slot}'; select pg_reload_conf()",
+        )
+        relayed = f"select bool_and(pid <> {earlier} and flush_lsn is not null)"
+        relayed += " from pg_stat_replication"
+        servers.wait_until(lambda: postgres.sql(primary, relayed) == "t", "it uses the link")
+
+        link.strand_servers_side()
+
+        if slot:
+            servers.wait_until(lambda: "is active for PID" in primary.log.read_text(), "a refusal")
+        await_waiters(primary, 1 if slot else 0)

@@ -238,6 +238,8 @@ class Memory:
     """Those of `slots` whose WAL was removed. `slots` does not tell them from unused ones."""
     custom_slots: Mapping[NodeName, str] = stored(factory=dict[NodeName, str], added=True)
     """The `primary_slot_name` of each standby whose slot is not simply named after the node."""
+    single_senders: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
+    """The standbys whose slot keeps the primary from counting them twice for one commit."""
     slots_owed: tuple[Slot, ...] = ()
     """The previous primary's slots, which the current one lacks or whose consumers it awaits."""
     archive_gaps: frozenset[str] = stored(frozenset[str](), added=True)

@@ -86,7 +86,7 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
     guarantees = [
         holders
         for guarantee in guarantees_to_honor(memory)
-        if (holders := guarantee_holders(guarantee, view, memory, confirmed, terms.keeper))
+        if (holders := guarantee_holders(guarantee, view, memory, policy, confirmed, terms.keeper))
     ]
     if policy.synchronous_strict and memory.is_presumed and not guarantees:
         guarantees = [configured_holders(memory, policy, confirmed, terms.keeper)]

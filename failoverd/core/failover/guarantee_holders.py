@@ -27,6 +27,8 @@ class GuaranteeHolders:
     available: Mapping[NodeName, Lsn]
     promised: frozenset[NodeName] = frozenset()
     keeper: KeptWal | None = None
+    may_count_twice: frozenset[NodeName] = frozenset()
+    """The standbys that may have acknowledged a commit alone, through several WAL senders."""
 
     def refusal(self, position: Lsn, *, is_final: bool) -> str | None:
         """Return why a standby at this WAL position might lack a synchronous commit, or None.
@@ -41,6 +43,11 @@ class GuaranteeHolders:
             return (
                 f"{self.description}: {self.needed} of these standbys must respond (available:"
                 f" {available})"
+            )
+        if silent := self.may_count_twice - self.available.keys():
+            return (
+                f"{self.description}: {listed(sorted(silent))} must respond, because a standby"
+                " without a replication slot can count twice"
             )
         furthest = max(self.available.values())
         if self.keeper is not None and position < self.keeper.start < self.keeper.end:
@@ -77,13 +84,15 @@ def configured_holders(
         f" {policy.synchronous_count} of {listed(receivers)}"
     )
     needed = max(1, len(receivers) - policy.synchronous_count + 1)
-    return GuaranteeHolders(description, needed, available, frozenset(standbys), keeper)
+    twice = _may_count_twice(standbys, policy.synchronous_count, memory, policy)
+    return GuaranteeHolders(description, needed, available, frozenset(standbys), keeper, twice)
 
 
 def guarantee_holders(
     promise: SyncGuarantee,
     view: ClusterView,
     memory: Memory,
+    policy: Policy,
     positions: Mapping[NodeName, Lsn],
     keeper: KeptWal | None,
 ) -> GuaranteeHolders | None:
@@ -110,4 +119,18 @@ def guarantee_holders(
         available[KEEPER] = keeper.end
     total = len(promised) + len(unknown)
     needed = max(1, total - requirement.count + 1)
-    return GuaranteeHolders(description, needed, available, frozenset(promised), keeper)
+    twice = _may_count_twice(promised, requirement.count, memory, policy)
+    return GuaranteeHolders(description, needed, available, frozenset(promised), keeper, twice)
+
+
+def _may_count_twice(
+    standbys: set[NodeName], count: int, memory: Memory, policy: Policy
+) -> frozenset[NodeName]:
+    """Return the standbys that may have been a quorum by themselves (rule 5l).
+
+    PostgreSQL counts WAL senders, and only a slot keeps a standby from reconnecting before its
+    previous sender has ended. That can happen between two polls. An operator's own setting is
+    taken at its word, so that an upgrade of failoverd blocks no failover.
+    """
+    is_possible = count > 1 and policy.synchronous_managed
+    return frozenset(standbys - memory.single_senders if is_possible else ())

@@ -18,7 +18,11 @@ from failoverd.core.facts.cluster import ControlState, Guard, NodeReport
 from failoverd.core.facts.values import NodeName, Timeline
 from failoverd.core.failover.crash_restart_safety import down_facts, was_promoted
 from failoverd.core.policy import Mode, Policy
-from failoverd.core.reconcile.physical_slots import remember_custom_slots, update_owed_slots
+from failoverd.core.reconcile.physical_slots import (
+    remember_custom_slots,
+    remember_single_senders,
+    update_owed_slots,
+)
 from failoverd.core.reconcile.repointing import (
     follows_old_primary,
     is_listed,
@@ -160,6 +164,7 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
             machine = with_epoch(machine)
             machine = machine.with_job(node, NodeJob(Job.DIVERGED, machine.epoch))
     machine = remember_custom_slots(update_owed_slots(machine, primary, policy), policy)
+    machine = remember_single_senders(machine, policy)
     for node in sorted(policy.nodes.keys() - {primary, *machine.jobs, *machine.saved}):
         if machine.memory.may_have_lost_commits(node):
             continue

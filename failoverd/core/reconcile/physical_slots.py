@@ -42,3 +42,27 @@ def remember_custom_slots(machine: Machine, policy: Policy) -> Machine:
     if slots == memory.custom_slots:
         return machine
     return replace(machine, memory=replace(memory, custom_slots=slots))
+
+
+def remember_single_senders(machine: Machine, policy: Policy) -> Machine:
+    """Remember the standbys that can have only one WAL sender, because they use a slot (rule 5l).
+
+    A standby may have counted twice before it got its slot, so it is added only while enough
+    receivers have caught up.
+    """
+    memory, count = machine.memory, policy.synchronous_count
+    if count == 1 and not memory.single_senders:
+        return machine
+    is_caught_up = sum(progress.is_prompt for progress in memory.keeping.values()) >= count
+    standbys = set(memory.single_senders.intersection(policy.nodes))
+    for node in policy.nodes:
+        server = machine.view.server(node)
+        if server is None or server.primary_slot_name.startswith(FROZEN_SLOT):
+            continue
+        if not (server.in_recovery and server.primary_slot_name):
+            standbys.discard(node)
+        elif is_caught_up:
+            standbys.add(node)
+    if frozenset(standbys) == memory.single_senders:
+        return machine
+    return replace(machine, memory=replace(memory, single_senders=frozenset(standbys)))

@@ -60,7 +60,7 @@ def _needed_steps(run: Run, choices: Choices) -> Sequence[Step]:
         *_access_steps(choices.cluster, run.local, servers, secrets),
         *choices.safeguards.steps,
     ]
-    needed += standby_slots.slot_steps(servers) if draft.cluster.keeper is not None else []
+    needed += standby_slots.slot_steps(servers) if standby_slots.needs_slots(draft.cluster) else []
     needed = templates.unmet(needed, draft.cluster, servers, draft.newcomers)
     needed = templates.around(access.replacement.added_to(needed, secrets.public_key), servers)
     if len(servers) < len(draft.cluster.nodes):

@@ -29,7 +29,7 @@ from failoverd.setup.planning import requirements
 from failoverd.setup.planning.new_standby import future_member, move_aside_steps, prepare_step
 from failoverd.setup.planning.plan import start_gates
 from failoverd.setup.steps import steps
-from failoverd.setup.steps.standby_slots import slot_steps
+from failoverd.setup.steps.standby_slots import needs_slots, slot_steps
 from failoverd.setup.steps.start_gate import reminders
 from failoverd.setup.steps.step_kinds import Kind
 from failoverd.setup.steps.steps import Step
@@ -84,7 +84,7 @@ def _adopt(addition: Addition, standby: Member) -> None:
     plan += access_steps(addition, edit.cluster, [*members, standby])
     plan += health_steps(addition, edit.cluster, [*members, standby])
     pending = what_is_left(plan, addition.shells)
-    slots = [*slot_steps([members[0], standby])] if edit.cluster.keeper is not None else []
+    slots = [*slot_steps([members[0], standby])] if needs_slots(edit.cluster) else []
     slots = what_is_left(slots, addition.shells)
     has_changes = bool(pending or slots or edit.steps)
     if has_changes:

@@ -1,7 +1,7 @@
 """Plans a replication slot for each standby that lacks one, without I/O.
 
 The keeper has no slot. If it is away together with a standby, only that standby's slot keeps the
-primary from removing WAL that both lack.
+primary from removing WAL that both lack. A slot also keeps a standby from counting twice.
 """
 
 from __future__ import annotations
@@ -9,12 +9,18 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
+from failoverd.config.models import Cluster
 from failoverd.core.facts.reserved_names import slot_name
 from failoverd.setup.hosts.findings import Member, streams_from
 from failoverd.setup.steps.steps import RELOAD, Step, sql_step
 from failoverd.text import sql_literal, typed_size
 
 LIMIT_RECORD = "max_slot_wal_keep_size.record"
+
+
+def needs_slots(cluster: Cluster) -> bool:
+    """Return whether the cluster's kind of replication depends on the standbys' slots."""
+    return cluster.keeper is not None or cluster.synchronous_count > 1
 
 
 def slot_steps(servers: Sequence[Member]) -> Iterator[Step]:

@@ -173,7 +173,7 @@ def facts_of_server(world: World, name: NodeName, began: float, probe: ProbeStat
         sync_waiters=0
         if server.sync is None  # These commits wait for the disk.
         else sum(not one.client.endswith("local") for one in server.waiting),
-        primary_slot_name=server.slot,
+        primary_slot_name=server.slot or _used_slot(world, server),
         markers=server.marker_slots,
         application_sessions=int(server.has_applications),
         has_watcher=shown is not None and shown[2] == server.life,
@@ -185,6 +185,11 @@ def facts_of_server(world: World, name: NodeName, began: float, probe: ProbeStat
         limits=(("max_connections", server.connections),),
     )
     return found if world.logical is None else world.logical.added_to(found, server)
+
+
+def _used_slot(world: World, server: Server) -> str:
+    has_slot = server.conninfo is not None and server.name in world.server(server.conninfo).slots
+    return slot_name(server.name) if has_slot else ""
 
 
 def _slots(world: World, server: Server) -> tuple[Slot, ...]:

@@ -253,4 +253,14 @@ def _without_keeper(plan: Planned) -> Scenarios:
     away = replace(STANDBY_CUT, lasts=20.0)
     yield "none, relaxed", strict(away, Fault(10.0, "order", "relax"), failovers=0)
     yield "none, two receivers needed", strict(one_away, DISK_LOST, nodes=3, count=2, failovers=1)
+    counts_twice = (
+        Fault(6.0, "one link", "the first node", 12.0, 1),
+        Fault(6.5, "we are cut off", "writer", 6.0),
+        Fault(7.0, "power loss", "a standby", 0.3),
+        Fault(AT, "power loss", "a standby", 20.0),
+    )
+    yield (
+        "none, a standby counts twice",
+        strict(*counts_twice, HOST_LOST, nodes=3, count=2, agents=("honest",) * 3),
+    )
     yield "none, a rolling restart", strict(Fault(8.0, "order", "restart"), nodes=3)
