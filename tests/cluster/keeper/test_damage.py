@@ -40,6 +40,10 @@ LOSSES = {
 }
 
 
+def position_has(keeper, name):
+    return (keeper.directory / "position").read_bytes().startswith(name.encode())
+
+
 async def filled(keeper, server):
     begin = flushed(server)
     write_wal(server, 4 * MB)
@@ -53,11 +57,19 @@ async def filled(keeper, server):
 async def test_loss_while_streaming_is_repaired_under_a_new_name(shared, keeper, loss):
     begin, name = await filled(keeper, shared)
 
-    keeper.signal(signal.SIGSTOP)
-    LOSSES[loss](keeper)
-    keeper.signal(signal.SIGCONT)
+    def damage():
+        keeper.signal(signal.SIGSTOP)
+        LOSSES[loss](keeper)
+        keeper.signal(signal.SIGCONT)
 
-    await keeper.until(lambda: keeper.report.name not in ("", name), "it takes a new name")
+    def has_new_name():
+        if loss == "position-garbled" and position_has(keeper, name):
+            damage()  # WAL arrived before the keeper's next check, and its flush rewrote the file.
+        return keeper.report.name not in ("", name)
+
+    damage()
+
+    await keeper.until(has_new_name, "it takes a new name")
     assert (await keeper.assert_holds(shared, begin)).name != name
     assert not keeper.set_aside()
 
