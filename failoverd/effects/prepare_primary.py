@@ -351,6 +351,9 @@ async def set_synchronous(effect: SetSynchronous, context: EffectContext) -> Syn
             failed = await alter_system(effect.names, attempt, session)
     if failed is not None:
         raise attempt.not_done(failed)
+    if not effect.names and effect.node == context.memory.primary:
+        # If this fails, commits go on as soon as the checkpointer has read the setting.
+        await attempt.act_now("release_commits", context.poll_timeout_s)
     return SynchronousSet(runs.evidence(f"{node.name} now has {SETTING} = '{effect.names}'"))
 
 

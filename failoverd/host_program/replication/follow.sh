@@ -130,6 +130,34 @@ PROMPT_REPLIES="set synchronous_commit = local;
 select pg_sleep(0.2), pg_logical_emit_message(true, 'failoverd', 'write check')
  where exists (select from pg_stat_get_activity(null) where wait_event = 'SyncRep');"
 
+# An empty synchronous_standby_names takes effect when the checkpointer reads it, which it does not do
+# during an immediate or late checkpoint, or a sync phase. Until then, a session that outlives this
+# program ends each wait. The commit succeeds with a warning that it may not have been replicated.
+# Source: SyncRepWaitForLSN in src/backend/replication/syncrep.c.
+verb_release_commits() {
+	need setsid
+	may_act
+	find_free_connection
+	exec 9<&-
+	printf '%s\n' "$SET_SESSION" "$END_WAITS" | run_psql 'exec setsid' 0 -f - >/dev/null 2>&1 &
+	finish 0 asked ""
+}
+
+# The first pause is enough for a checkpointer that is not busy. The setting is read from the files,
+# which have a new value before any commit waits for it. Two such sessions would signal a commit twice.
+END_WAITS="do \$\$ declare waits int; begin
+  perform pg_sleep(0.5);
+  if not pg_try_advisory_lock(hashtext('failoverd: release commits')) then return; end if;
+  while (select setting = '' from pg_file_settings where name = 'synchronous_standby_names'
+          order by seqno desc limit 1) loop
+    select count(pg_cancel_backend(pid)) into waits from pg_stat_get_activity(null) where wait_event = 'SyncRep';
+    exit when waits = 0 and exists (select from pg_stat_get_activity(null)
+                                     where wait_event in ('CheckpointerMain', 'CheckpointWriteDelay'));
+    commit;
+    perform pg_sleep(0.05);
+  end loop;
+end \$\$;"
+
 # Request a checkpoint without waiting for it. It continues after this program exits.
 verb_checkpoint() {
 	need setsid
