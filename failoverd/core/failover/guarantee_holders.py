@@ -10,7 +10,7 @@ from failoverd.core.facts.cluster import ClusterView
 from failoverd.core.facts.keeper import KEEPER, KeptWal, is_keeper
 from failoverd.core.facts.sync_guarantee import SyncGuarantee, parse_setting
 from failoverd.core.facts.values import Lsn, NodeName
-from failoverd.core.failover.sync_setting import strict_receivers
+from failoverd.core.failover.sync_setting import NOBODY, strict_receivers
 from failoverd.core.policy import Policy
 from failoverd.text import listed
 
@@ -105,12 +105,12 @@ def guarantee_holders(
     promised = {node for node, name in names.items() if requirement.covers(name)}
     named = promise.synchronous if "*" in requirement.names else requirement.names
     primary_names = {memory.primary.lower(), memory.name_on_primary(memory.primary).lower()}
-    unknown = {name.lower() for name in named} - set(names.values()) - primary_names
+    unknown = {name.lower() for name in named} - {*names.values(), *primary_names, NOBODY}
     receivers = sorted({*promised, *(KEEPER if is_keeper(name) else name for name in unknown)})
     description = (
         "may lack acknowledged commits, since synchronous_standby_names ="
         f" '{promise.standby_names}' requires each commit to reach only {requirement.count} of"
-        f" {listed(receivers)}"
+        f" {listed(receivers, 'none')}"
     )
     available = {node: positions[node] for node in promised if node in positions}
     # A keeper that has lost WAL has another name, so the name in the setting stays unknown.

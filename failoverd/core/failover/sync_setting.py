@@ -24,7 +24,10 @@ from failoverd.core.state.machine import Machine
 from failoverd.text import sql_identifier
 
 NOBODY = "failoverd_no_standby"
-"""The name for which a strict primary without any receiver waits."""
+"""A name that no receiver has, for which a strict primary without any receiver waits.
+
+Like a keeper's name, it also marks a value as failoverd's (default_replication.py).
+"""
 
 
 def is_strict(machine: Machine, policy: Policy) -> bool:
@@ -60,7 +63,8 @@ def sync_setting(
         standbys = recent if min(len(recent), receivers) >= count else promotable
     names = [machine.memory.name_on_primary(node) for node in standbys]
     names += keeper if has_keeper or receivers < count or observed_keeper(machine) else []
-    return format_setting(count, names or [NOBODY])
+    needs_mark = policy.synchronous_by_default and not any(map(is_keeper, names))
+    return format_setting(count, [*names, NOBODY] if needs_mark or not names else names)
 
 
 def _was_in_use(machine: Machine, node: NodeName) -> bool:

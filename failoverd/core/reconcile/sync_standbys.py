@@ -27,6 +27,7 @@ from failoverd.core.failover.default_replication import is_operators_own
 from failoverd.core.failover.fallback import may_fall_back, with_fallback
 from failoverd.core.failover.kept_wal import keeper_name
 from failoverd.core.failover.sync_setting import (
+    NOBODY,
     format_setting,
     may_lower_setting,
     strict_receivers,
@@ -167,7 +168,7 @@ def unnamed_receivers(machine: Machine, policy: Policy) -> list[NodeName]:
 
 def _only_removes_names(current: str, wanted: str) -> bool:
     (count, names), (wanted_count, wanted_names) = _requirement(current), _requirement(wanted)
-    return count == wanted_count and wanted_names <= names
+    return count == wanted_count and wanted_names <= {*names, NOBODY}
 
 
 def _manages_setting(machine: Machine, policy: Policy) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import subprocess
 import sys
 
@@ -163,6 +164,19 @@ def test_standby_alone_acknowledges_without_a_replication_role(cluster):
     cluster.fail_over()
 
 
+@pytest.mark.campaign
+def test_daemon_without_its_journal_recognizes_its_value_and_falls_back(cluster):
+    reconfigure(cluster.config, replication=None)
+    cluster.start()
+    cluster.until_protected()
+    cluster.stop()
+    postgres.stop(cluster.pair.standby, "fast")
+    shutil.rmtree(cluster.config.parent / "state")
+    cluster.launch()
+    wait_until(lambda: cluster.setting() == "", 30, "commits are asynchronous")
+    cluster.commit(1)
+
+
 def test_keeper_that_cannot_log_in_stalls_nothing_and_its_fix_is_named(cluster):
     cluster.pair.replication_file.write_text("wrong\n")
     cluster.start()
@@ -240,5 +254,5 @@ def test_daemon_with_an_empty_journal_follows_the_record_in_etcd(cluster, store,
         lambda s: s["leadership"]["leads"] and s["verdict"]["level"] == "well", "it leads"
     )
     assert status["keeper"] is None
-    expected = ("managed", 'ANY 1 ("pg2")') if is_new else ("unmanaged", "")
+    expected = ("managed", 'ANY 1 ("pg2", "failoverd_no_standby")') if is_new else ("unmanaged", "")
     assert (status["synchronous"]["mode"], cluster.setting()) == expected

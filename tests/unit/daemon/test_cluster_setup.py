@@ -115,11 +115,25 @@ def test_value_that_an_operator_sets_later_cancels_the_pending_change(configured
 
 
 def test_value_that_an_operator_sets_on_a_standby_later_is_not_replaced(configured):
-    setup, ours = configured(), 'ANY 1 ("pg2")'
+    setup, ours = configured(), 'ANY 1 ("pg2", "failoverd_no_standby")'
     daemon = polled(setup, polled(setup, Daemon()), ours)
     assert [effect.node for effect in daemon.asked(SetSynchronous)] == [PG2]
     assert not polled(setup, daemon, ours, dormant="pg1").asked(SetSynchronous)
     assert daemon.policy.synchronous_managed
+
+
+@pytest.mark.parametrize("keys", [{}, {"daemon": ETCD, **ROLE}], ids=["one daemon", "etcd"])
+def test_own_values_are_recognized_without_a_journal(configured, keys):
+    setup, daemon = configured(**keys), Daemon()
+    for _ in range(2):
+        polled(setup, daemon)
+    [own] = daemon.asked(SetSynchronous)
+    [dormant] = polled(setup, daemon, own.names).asked(SetSynchronous)
+
+    forgetful = polled(setup, Daemon(), own.names, dormant.names)
+
+    assert forgetful.policy.synchronous_managed
+    assert not forgetful.asked(SetSynchronous)
 
 
 def test_standbys_value_is_cleared_when_the_operator_takes_over(configured):

@@ -70,3 +70,10 @@ def test_standby_of_a_primary_that_was_never_seen_must_respond():
 
 def test_operators_own_setting_blocks_no_failover():
     assert election_without_pg2(polled(watching(TRIO), ""), TRIO).candidate == PG3
+
+
+def test_name_that_marks_a_value_as_failoverds_need_not_respond():
+    setting = 'ANY 1 ("pg3", "failoverd_no_standby")'
+    daemon = watching(TRIO, primary=healthy(sync=setting, senders=(sender(PG3, "quorum"),)))
+    assert daemon.machine.memory.promise.in_force
+    assert election_without_pg2(daemon, TRIO).candidate == PG3
