@@ -633,6 +633,7 @@ async def login_turn(
         _abandon(request, wire, budget, monotonic)
         raise
     except Exception as error:
+        wire.close()  # asyncpg leaves it open if it rejects a login that the server has completed.
         if sql_outcome(error, connecting=True).outcome in (Outcome.TIMED_OUT, Outcome.LOST):
             budget.has_lost_login = True
         raise

@@ -30,6 +30,10 @@ class Wire:
     def attach(self, transport: asyncio.BaseTransport) -> None:
         self._transport = transport
 
+    def close(self) -> None:
+        if self._transport is not None:
+            self._transport.close()
+
     @property
     def _socket(self) -> Any:
         return None if self._transport is None else self._transport.get_extra_info("socket")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import socket
 import struct
 import threading
@@ -85,6 +86,7 @@ class OddServer:
 
     def close(self) -> None:
         self._socket.close()
+        gc.collect()  # asyncpg's unfinished connections must not raise errors in other tests.
 
 
 def message(kind: bytes, body: bytes) -> bytes:

@@ -45,6 +45,9 @@ class SimulatedWire:
     def attach(self, socket: Socket) -> None:
         self._socket = socket
 
+    def close(self) -> None:
+        """Do nothing, because a simulated login that fails leaves nothing open."""
+
     @property
     def is_delivered(self) -> bool:
         socket = self._socket

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import ssl
 import struct
 from datetime import UTC, datetime, timedelta
@@ -158,6 +159,29 @@ async def test_connection_is_closed_when_server_announces_huge_message():
         look, session = await connect(address, monotonic, 60.0)
         assert (session, look.ok) == (None, False)
         await asyncio.wait_for(disconnected.wait(), 20)
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
+@pytest.mark.parametrize("sslmode", ["disable", "prefer"])
+async def test_login_without_a_server_version_leaves_no_connection_open(sslmode):
+    disconnected = asyncio.Event()
+
+    async def admit(reader, writer):
+        if await reader.read(1000) == SSL_REQUEST_PACKET:
+            writer.write(b"N")
+            await reader.read(1000)
+        writer.write(b"R" + struct.pack("!ii", 8, 0) + b"Z" + struct.pack("!i", 5) + b"I")
+        await reader.read()
+        disconnected.set()
+        writer.close()
+
+    async with await asyncio.start_server(admit, "127.0.0.1", 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        address = SqlAddress("127.0.0.1", port, "failoverd", "postgres", lambda: "x", sslmode)
+        look, session = await connect(address, monotonic, 60.0)
+        assert (session, look.ok) == (None, False)
+        await asyncio.wait_for(disconnected.wait(), 20)
+    gc.collect()  # The destructor of asyncpg's unfinished connection raises an error.
 
 
 REFUSED = b"SFATAL\0C28000\0Mno pg_hba.conf entry, no encryption\0\0"
