@@ -155,6 +155,7 @@ def why_not_restart_if_down(
         _was_stopped_by_switch(down_facts(machine, node)) or _failed_while_daemon_was_away(machine)
     ):
         may_ignore = may_ignore or not any(_responds(machine, other) for other in unseen)
+    may_ignore = may_ignore and not any(_awaits_fence(machine, other) for other in unseen)
     if unseen and (not may_ignore or any(was_promoted(machine, other) for other in unseen)):
         return why_unseen(machine, unseen)
     return ""
@@ -211,10 +212,16 @@ def unseen_nodes(machine: Machine, policy: Policy, *, is_final: bool = False) ->
         node
         for node in sorted(policy.nodes)
         if node != machine.memory.primary
-        and not machine.kept_out(node)
+        and (not machine.kept_out(node) or _awaits_fence(machine, node))
         and not is_standby(machine.view.report(node))
         and not _awaits_first_copy(machine, node, is_final=is_final)
     ]
+
+
+def _awaits_fence(machine: Machine, node: NodeName) -> bool:
+    """Return whether the node's fence is only ordered, and an adopted primary has yet to run."""
+    job = machine.jobs.get(node)
+    return job is not None and job.job is Job.OWED_FENCE and not machine.memory.seen_healthy
 
 
 def _awaits_first_copy(machine: Machine, node: NodeName, *, is_final: bool) -> bool:
