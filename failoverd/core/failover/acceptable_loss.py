@@ -21,14 +21,14 @@ def judge_departure(
     name: NodeName, departure: Departure, memory: Memory, terms: ElectionTerms
 ) -> tuple[WalLoss, str | None]:
     """Return the loss from promoting a standby that has departed, and why that is unacceptable."""
-    lost_bytes, least_bytes, amount = 0, None, NOT_KNOWN
+    counted, amount = WalLoss(0, False, ""), NOT_KNOWN
     if departure.shared is not None:
         counted = wal_loss(departure.shared, memory, terms.proof, terms)
         lost_bytes, least_bytes = counted.lost_bytes, counted.least_bytes
         is_known = least_bytes is None
         amount = unproven_loss_text(lost_bytes) if is_known else unknown_loss_text(least_bytes or 0)
     sentence = f"{amount}: {name} {departure.why}, so the old primary's history is given up"
-    loss = WalLoss(lost_bytes, False, sentence, least_bytes=least_bytes, departure=departure.why)
+    loss = replace(counted, proven=False, sentence=sentence, departure=departure.why)
     # The keeper may hold acknowledged commits before the new primary's guarantee is in force.
     if guarantees_to_honor(memory) or terms.keeper is not None:
         if not terms.synchronous_overruled:
@@ -36,7 +36,8 @@ def judge_departure(
         loss = replace(loss, sentence=f"{sentence}; {OVERRULED_CAVEAT}")
     if not terms.loss_accepted:
         return loss, "is promoted only if an operator accepts the loss"
-    if lost_bytes > terms.max_loss_bytes:
+    is_covered = not counted.proven and terms.accepted_bytes >= (size_to_accept(loss) or 0)
+    if loss.lost_bytes > terms.max_loss_bytes and not is_covered:
         return loss, f"would lose more than {size(terms.max_loss_bytes)}: {amount}"
     return loss, None
 
