@@ -33,15 +33,22 @@ LINE_EVERY_S = 10.0
 
 
 def follow_copy(
-    obj: Context, node: str, *, is_rebuild: bool = False, verbose: bool = True
+    obj: Context,
+    node: str,
+    *,
+    is_rebuild: bool = False,
+    verbose: bool = True,
+    is_announced: bool = False,
 ) -> Status:
     """Show a node's progress while it is being made a standby, then return the cluster's status.
 
     Exit immediately with --no-wait, and with status 4 once --timeout has passed.
+
+    `is_announced` means that the job's first message would only repeat the command's own.
     """
     if not obj.wait:
         sys.exit(0)
-    display, reached_s = _Display(verbose=verbose), 0.0
+    display, reached_s = _Display(verbose=verbose, is_announced=is_announced), 0.0
 
     def read() -> Status:
         return status_despite_restart(obj, DAEMON_RETURNS_WITHIN_S, lambda: display.say(WAITING))
@@ -91,11 +98,11 @@ class _Display:
     it has lasted for LINE_EVERY_S.
     """
 
-    def __init__(self, *, verbose: bool) -> None:
-        self._verbose = verbose
+    def __init__(self, *, verbose: bool, is_announced: bool = False) -> None:
+        self._verbose, self._is_announced = verbose, is_announced
         self._phase, self._phase_since = "", 0.0
         self._redraws = sys.stdout.isatty()
-        self._sentence = self._bar = ""
+        self._sentence = self._bar = self._request = ""
         self._printed_at = 0.0
 
     def say(self, sentence: str) -> None:
@@ -108,14 +115,17 @@ class _Display:
         now = now_s()
         if sentence != self._phase:
             self._phase, self._phase_since = sentence, now
-        is_first = self._sentence in ("", WAITING)
+        is_first = self._sentence in ("", WAITING) and not self._is_announced
         if self._verbose or is_first or now - self._phase_since >= LINE_EVERY_S:
             self.say(sentence)
 
     def show(self, node: NodeStatus) -> None:
         progress, detail = node["progress"], node["job_detail"]
         if progress is None:
-            if detail:
+            if self._is_announced and not self._phase:
+                self._phase, self._phase_since, self._request = detail, now_s(), detail
+            is_repeated = detail == self._request and now_s() - self._phase_since < LINE_EVERY_S
+            if detail and not is_repeated:
                 self._name_phase(detail)
             return
         self._name_phase(

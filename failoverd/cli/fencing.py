@@ -112,10 +112,15 @@ def fence(obj: Context, node: str) -> None:
     act_between_attempts(obj, "fence", {"node": node}, message)
 
     def over(now: Status) -> bool:
-        to_be_stopped = now["nodes"][node]["job"] in ("owed_fence", "owed_guard")
-        return now["state"] != "fencing" and not is_retrying(now) and not to_be_stopped
+        job, role = now["nodes"][node]["job"], now["nodes"][node]["role"]
+        # Until a probe shows the stop, the daemon would refuse to rejoin the node.
+        is_pending = job in ("owed_fence", "owed_guard") or (job, role) == (
+            "quarantined",
+            "primary",
+        )
+        return now["state"] != "fencing" and not is_retrying(now) and not is_pending
 
-    after = follow(obj, over)["nodes"][node]
+    after = follow(obj, over, node=node)["nodes"][node]
     if after["job"] == "rejoining" or (
         after["job"] != "quarantined" and after["role"] == "standby"
     ):

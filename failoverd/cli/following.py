@@ -25,29 +25,41 @@ DAEMON_RETURNS_WITHIN_S = 120.0
 DAEMON_IS_AWAY = "The daemon is not answering. Waiting for it to return."
 
 
-def follow(obj: Context, over: Callable[[Status], bool], timeout_s: float | None = None) -> Status:
+def follow(
+    obj: Context, over: Callable[[Status], bool], timeout_s: float | None = None, *, node: str = ""
+) -> Status:
     """Poll the cluster's status and print progress until `over(status)` is true.
 
     Return the last status, or exit with status 4 on a timeout. If `timeout_s` is None, the
     command's --timeout applies, and --no-wait exits immediately. The daemon may restart meanwhile.
+
+    With `node`, only that node's progress is printed. What the status says about the others may
+    predate the command, and is not what the command verifies.
     """
     if timeout_s is None and not obj.wait:
         sys.exit(0)
-    printed: list[str] = []
+    printed: set[str] = set()
+    printed_to_do = ""
     limit_s = timeout_s or obj.timeout_s
     reader = StatusReader(obj, limit_s)
     for status, _ in polls(reader.read, limit_s):
-        details = (node["job_detail"] for node in status["nodes"].values() if node["job_detail"])
-        progress = [status["sentence"], *details, *drill_notes(status)]
-        to_do = "\n".join(to_do_lines(status)) if status["blocked"] else ""
-        if news := [sentence for sentence in progress if sentence not in printed]:
-            click.echo("\n".join(news))  # Each may end with a command.
-        if to_do and to_do not in printed:
+        progress = [status["nodes"][node]["job_detail"]] if node else _progress(status)
+        for sentence in filter(None, progress):
+            if sentence not in printed:
+                click.echo(sentence)
+                printed.add(sentence)
+        to_do = "\n".join(to_do_lines(status)) if status["blocked"] and not node else ""
+        if to_do and to_do != printed_to_do:
             click.echo(to_do)
-        printed = [*progress, to_do]
+            printed_to_do = to_do
         if not reader.is_restarting and over(status):
             return status
     exit_still_in_progress()
+
+
+def _progress(status: Status) -> list[str]:
+    details = (node["job_detail"] for node in status["nodes"].values())
+    return [status["sentence"], *details, *drill_notes(status)]
 
 
 def exit_still_in_progress() -> NoReturn:

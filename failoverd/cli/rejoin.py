@@ -23,7 +23,8 @@ def rejoin(obj: Context, node: str) -> None:
 
     While the primary is down, NODE is only started as a standby, so that it can take over.
     """
-    if any(other["role"] == "primary" for other in obj.status()["nodes"].values()):
+    has_primary = any(other["role"] == "primary" for other in obj.status()["nodes"].values())
+    if has_primary:
         plan = obj.announce(
             f"About to make {node} of cluster {obj.cluster} a standby of the current primary.\n"
             "Any WAL that no other node has will be saved next to its data directory."
@@ -34,7 +35,7 @@ def rejoin(obj: Context, node: str) -> None:
     obj.act("rejoin", {"node": node}, f"{plan}Accepted: rejoining {node}.")
     if not obj.timeout_s:  # The first release used --timeout 0 for --no-wait.
         return
-    after = follow_copy(obj, node)
+    after = follow_copy(obj, node, verbose=has_primary, is_announced=True)
     if after["nodes"][node]["stands_by"]:
         click.echo(f"{node} runs as a standby on its own data.")
         return

@@ -94,3 +94,10 @@ def test_old_primary_is_called_unchanged_only_if_it_works():
 )
 def test_revert_is_followed_until_primary_works_or_daemon_is_blocked(state, diagnosis, over):
     assert was_reverted({"state": state, "diagnosis": diagnosis, "blocked": None}) is over
+
+
+def test_progress_is_printed_once_although_the_daemon_retries(obj, monkeypatch, capsys):
+    sentences = ("Fencing pg1.", "Blocked.", "Fencing pg1.", "Done.")
+    answer_with(monkeypatch, *(healthy_status(sentence=sentence) for sentence in sentences))
+    follow(obj, lambda now: now["sentence"] == "Done.", 60)
+    assert capsys.readouterr().out == "Fencing pg1.\nBlocked.\nDone.\n"
