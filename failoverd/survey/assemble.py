@@ -23,6 +23,7 @@ from failoverd.core.reconcile.rejoins import (
 )
 from failoverd.core.reconcile.site_coverage import site_losses
 from failoverd.core.reporting.synchronous import keeper_fix, keeper_report, way_to_release_commits
+from failoverd.core.reporting.takeover_steps import orders_loss
 from failoverd.core.reporting.way_back import refused_commands
 from failoverd.core.reporting.way_out import way_out
 from failoverd.core.state.events import OperatorFailover
@@ -47,10 +48,12 @@ def survey_of(
     is_arming = _is_arming_pending(machine, now, policy)
     way = way_out(machine, now, policy)
     is_order = bool(way.steps) and isinstance(way.steps[0].event, OperatorFailover)
-    by_hand = way.command if is_order and not isinstance(machine.state, Blocked) else ""
+    is_order = is_order and not isinstance(machine.state, Blocked)
+    by_hand = way.command if is_order and not orders_loss(way.steps[0]) else ""
     # Otherwise each check has a more specific fix. A server may be down on purpose in a pause.
     is_stuck = isinstance(machine.state, Blocked) or not machine.memory.primary
-    is_stuck = (is_stuck or is_displaced(machine)) and machine.paused_by is None
+    is_disputed = is_displaced(machine) or bool(machine.stopped_successor)
+    is_stuck = (is_stuck or is_order or is_disputed) and machine.paused_by is None
     survey = Survey(
         at=now.wall,
         view=machine.view,
@@ -101,7 +104,7 @@ def survey_of(
         to_add_again=frozenset(filter(machine.must_be_added_again, policy.nodes)),
         held_back=frozenset(node for node, job in machine.jobs.items() if is_held_back(job)),
         refused_commands=refused_commands(machine, policy) if is_in_daemon else frozenset(),
-        to_do=way.advice if is_stuck and not by_hand else "",
+        to_do=way.advice_with_risks if is_stuck and not by_hand else "",
         by_hand=by_hand,
         obstacles=preview.obstacles,
         commands=preview.commands,

@@ -15,6 +15,7 @@ from failoverd.core.facts.cluster import (
     NO_DATA_DIR,
     NO_HOST_KEY,
     NO_HOST_PROGRAM,
+    Guard,
     Look,
     Outcome,
 )
@@ -108,6 +109,9 @@ def _failed_query(survey: Survey, node: NodeName, look: Look, message: str) -> C
     if has_source and (obstacle := start_obstacle(report, survey.memory.installations.get(node))):
         return fails(f"this standby {obstacle.problem}", here(obstacle.command, obstacle.condition))
     quote = "" if report.host.facts is None else report.host.facts.log_quote
+    if not survey.to_do and _would_start_as_rival(survey, node):
+        fix = here("failoverd status", "do not start this node: it was promoted")
+        return fails(message + quote, fix)
     return fails(message + quote, _sql_fix(survey, node, look))
 
 
@@ -180,6 +184,15 @@ _NO_ENTRY = re.compile(
     r"(?:no pg_hba\.conf entry|pg_hba\.conf rejects connection)"
     r' for host "([^"]+)", user "([^"]+)", database "([^"]+)"'
 )
+
+
+def _would_start_as_rival(survey: Survey, node: NodeName) -> bool:
+    """Return whether the node is stopped after a promotion that failoverd has not followed."""
+    facts, memory = survey.view.report(node).host.facts, survey.memory
+    if facts is None or facts.processes or survey.primary in (None, node):
+        return False
+    is_later = facts.control_timeline > memory.timeline or node in memory.promoted_nodes
+    return is_later and facts.guard is Guard.NONE
 
 
 def _start_or_stop_fix(survey: Survey, node: NodeName) -> Fix:

@@ -79,6 +79,16 @@ class WayOut:
             sentences += filter(None, (step.summary, step.detail))
         return " ".join(sentences)
 
+    @property
+    def advice_with_risks(self) -> str:
+        """Return `advice`, followed by a shell comment on what its steps can lose."""
+        risks: list[str] = []
+        for step in self.steps:
+            risks += filter(None, [step.risk])
+            if step.command:
+                break
+        return f"{self.advice}   # {' '.join(risks)}" if risks else self.advice
+
 
 def _shell_line(step: NextStep) -> str:
     return f"{step.command}   # on {step.run_on}" if step.run_on else step.command

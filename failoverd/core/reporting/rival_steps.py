@@ -25,8 +25,19 @@ from failoverd.core.policy import Mode
 from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.step_plan import PATIENCE_S, RELOAD, StepPlan
-from failoverd.core.reporting.survivor_steps import repair_login, repair_ssh, survives
-from failoverd.core.reporting.takeover_steps import can_fence, confirm_off, site_takeover
+from failoverd.core.reporting.survivor_steps import (
+    made_fit,
+    repair_login,
+    repair_ssh,
+    survives,
+    with_return_first,
+)
+from failoverd.core.reporting.takeover_steps import (
+    can_fence,
+    confirm_kept_off,
+    confirm_off,
+    site_takeover,
+)
 from failoverd.core.state import events
 from failoverd.core.state.jobs import RECORDED, Job, NodeJob
 from failoverd.core.state.machine import Machine, mode_of
@@ -122,13 +133,11 @@ def without_other_writers(plan: StepPlan, acting: StepPlan) -> Settled:
         if not survives(machine, rival):
             plan = plan.keep_off(obstacle, rival)
     instead = _instead_of_adopting(node) if primary and can_stop else ""
-    summary, risk = (
-        f"Keep {node} as the primary.",
-        f"Keeping {node} gives up {_lacking(machine, node)}.",
-    )
+    risk = f"Keeping {node} gives up {_lacking(machine, node)}."
+    plan = plan.run(obstacle, f"Keep {node} as the primary.", adopt, risk, instead)
     if primary and machine.promoted_by_others and not survives(machine, primary):
-        summary = f"Unless {primary} can come back, keep {node} as the primary."
-    return plan.run(obstacle, summary, adopt, risk, instead), True
+        plan = with_return_first(plan, primary)
+    return plan, True
 
 
 def _is_adopted_by_itself(plan: StepPlan, node: NodeName) -> bool:
@@ -157,7 +166,7 @@ def _lacking(machine: Machine, node: NodeName) -> str:
     primary = machine.memory.primary
     divergence = machine.divergence_of(primary, node)
     if divergence is None or not divergence.commits:
-        return f"the commits that {node} lacks"
+        return f"any acknowledged commits that {node} lacks"
     at_least = "" if divergence.is_final else "at least "
     noun = "commit" if divergence.commits == 1 else "commits"
     return f"{at_least}{divergence.commits} {noun} that only {primary} has"
@@ -184,12 +193,10 @@ def without_unfenced_successors(plan: StepPlan) -> StepPlan:
 
     If it is the only one that could serve, `without_pending_promotion` keeps it instead.
     """
-    machine = plan.machine
-    successor = machine.stopped_successor
-    for node in machine.unfenced_successors:
+    machine, stopped = plan.machine, _stopped_after_promotion_by_hand(plan.machine)
+    for node in sorted({*machine.unfenced_successors, *filter(None, [stopped])}):
         obstacle = f"someone has promoted {node}, which is not fenced"
-        is_needed = successor and successor[1] == node and not _can_serve_again(plan)
-        if node in machine.writers or is_needed:
+        if node in machine.writers or (node == stopped and not _can_serve_again(plan)):
             continue
         if machine.view.report(node).host.look.ok and plan.accepts(events.OperatorFences("", node)):
             plan = _fenced(plan, obstacle, node, _instead_of_stopping(plan, node))
@@ -198,6 +205,41 @@ def without_unfenced_successors(plan: StepPlan) -> StepPlan:
                 plan, obstacle, node, f"This gives up the commits that only {node} has."
             )
     return plan
+
+
+def _stopped_after_promotion_by_hand(machine: Machine) -> NodeName | None:
+    """Return the stopped successor, unless its host records that a daemon has promoted it."""
+    if (successor := machine.stopped_successor) is None:
+        return None
+    node, facts = successor[1], machine.view.report(successor[1]).host.facts
+    is_unrecorded = facts is not None and facts.recorded_timeline == 0
+    return node if is_unrecorded or node in machine.unfenced_successors else None
+
+
+def _with_stopped_successor(plan: StepPlan, node: NodeName) -> StepPlan:
+    """Let a stopped node replace the primary, after that is known to be off.
+
+    One that was promoted by hand may lack commits of a lost primary. It is therefore started as a
+    standby, whose promotion needs a fence and a command that accepts the loss.
+    """
+    machine, old = plan.machine, plan.primary
+    obstacle = f"{node} became the primary, which the journal does not record"
+    is_by_hand = node == _stopped_after_promotion_by_hand(machine)
+    if not survives(machine, old):
+        if is_by_hand and (standby := made_fit(plan, node)):
+            risk = f"If another standby takes over, that gives up the commits that only {node} has."
+            has_others = bool(plan.policy.nodes.keys() - {old, node})
+            return standby.with_risk(risk if has_others else "")
+        plan = plan.keep_off(obstacle, old)
+    risk = f"This gives up {_lacking(machine, node)}." if is_by_hand else ""
+    plan = plan.run(obstacle, f"Keep {node} as the primary.", events.OperatorAdopts("", node), risk)
+    # An adoption discards the probes, and the next ones will show the same.
+    plan = replace(plan, machine=replace(plan.machine, view=machine.view))
+    plan = plan.expecting(machine.view.report(node))
+    if not survives(machine, old):
+        return confirm_kept_off(plan, old)
+    fenced = NodeJob(Job.QUARANTINED, plan.machine.epoch)  # The adoption fences it.
+    return replace(plan, machine=plan.machine.with_job(old, fenced))
 
 
 def _role_revealed(plan: StepPlan, node: NodeName) -> StepPlan | None:
@@ -238,19 +280,7 @@ def without_pending_promotion(plan: StepPlan) -> Settled:
     """Complete a promotion that was requested or has happened, or give up its node."""
     machine = plan.machine
     if (successor := machine.stopped_successor) and not machine.in_procedure:
-        node = successor[1]
-        obstacle = f"{node} became the primary, which the journal does not record"
-        adopt = events.OperatorAdopts("", node)
-        is_by_hand = node in machine.unfenced_successors
-        risk = f"This gives up {_lacking(machine, node)}." if is_by_hand else ""
-        plan = plan.run(obstacle, f"Keep {node} as the primary.", adopt, risk)
-        # An adoption discards the probes, and the next ones will show the same.
-        plan = replace(plan, machine=replace(plan.machine, view=machine.view))
-        plan, old = plan.expecting(machine.view.report(node)), machine.primary_report.name
-        if not survives(machine, old):
-            return confirm_off(plan, "", old), False
-        fenced = NodeJob(Job.QUARANTINED, plan.machine.epoch)  # The adoption fences it.
-        return replace(plan, machine=plan.machine.with_job(old, fenced)), False
+        return _with_stopped_successor(plan, successor[1]), False
     for node in sorted(machine.promotion_requested):
         if node not in plan.policy.nodes:
             summary = f"Add {node} to the configuration again, and reload."
@@ -268,7 +298,7 @@ def without_pending_promotion(plan: StepPlan) -> Settled:
         if takeover := site_takeover(plan, node):
             return takeover.with_risk(risk), True
         obstacle = f"{node} was asked to promote, and must come back or be given up"
-        plan = confirm_off(plan, obstacle, node, risk)
+        plan = with_return_first(confirm_off(plan, obstacle, node, risk), node)
     return plan, False
 
 

@@ -54,6 +54,14 @@ def survives(machine: Machine, node: NodeName) -> bool:
     return is_up and not (report.lacks_data_directory or other_cluster_at(machine.memory, report))
 
 
+def with_return_first(plan: StepPlan, node: NodeName) -> StepPlan:
+    """Offer the return of a lost node ahead of the steps that give up its commits."""
+    first, *others = plan.steps
+    preface = f"First try to bring back {node} with its data, because these steps can lose commits."
+    first = replace(first, preface=first.preface or f"{preface} If you cannot:")
+    return replace(plan, steps=(first, *others))
+
+
 def may_be_erased(machine: Machine, node: NodeName) -> bool:
     """Return whether a rebuild was deleting the node's data when failoverd lost its SSH access."""
     job, report = machine.jobs.get(node), machine.view.report(node)
@@ -274,6 +282,11 @@ def as_standby(plan: StepPlan, node: NodeName) -> StepPlan:
         plan = replace(plan, machine=machine.with_job(node, replace(job, told=True)))
     server = report.server or _expected_server(machine, report)
     server = replace(server, position_unknown=False, is_replaying=False)
+    facts, last = report.host.facts, report.last_server
+    if facts and last and last.history and last.timeline > machine.memory.timeline:
+        # A host shows the history only of a standby, and the fork decides how much is lost.
+        facts = replace(facts, wal_timeline=last.timeline, wal_history=last.history)
+        report = replace(report, host=replace(report.host, facts=facts))
     return plan.expecting(
         replace(report, held=answered, fresh=answered, server=server, last_server=server)
     )

@@ -28,7 +28,12 @@ from failoverd.core.failover.stalled_primary import expected_diagnosis, was_repe
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.step_plan import StepPlan
-from failoverd.core.reporting.survivor_steps import does_not_restart, made_fit, survives
+from failoverd.core.reporting.survivor_steps import (
+    does_not_restart,
+    made_fit,
+    survives,
+    with_return_first,
+)
 from failoverd.core.reporting.waiting_commit_steps import with_receivers
 from failoverd.core.state import events
 from failoverd.core.state.machine import Machine, mode_of
@@ -145,12 +150,15 @@ def _cost(takeover: Takeover) -> tuple[int, ...]:
 
 def exceeds_limits(plan: StepPlan) -> bool:
     """Return whether a step orders a failover that the loss limits would not allow."""
-    commands = (step.event for step in plan.steps)
-    return any(
-        command.accept_loss_bytes is not None or command.overrule_synchronous
-        for command in commands
-        if isinstance(command, events.OperatorFailover)
-    )
+    return any(orders_loss(step) for step in plan.steps)
+
+
+def orders_loss(step: NextStep) -> bool:
+    """Return whether the step is a `failover` command with an option that accepts a loss."""
+    command = step.event
+    if not isinstance(command, events.OperatorFailover):
+        return False
+    return command.accept_loss_bytes is not None or bool(command.overrule_synchronous)
 
 
 def _finished(plan: StepPlan) -> Takeover | None:
@@ -256,10 +264,9 @@ def _by_order(plan: StepPlan) -> Takeover | None:
             risk = _risk(plan, election, overrules=bool(command.overrule_synchronous))
             risk = f"{risk} {_fence_risk(plan)}".strip()
             summary = f"Promote {election.candidate}."
-            is_lossy = command.overrule_synchronous or command.accept_loss_bytes is not None
-            if is_lossy and not plan.machine.primary_report.host.look.ok:
-                summary = f"Unless {plan.primary} can come back, promote {election.candidate}."
             ordered = plan.run(_why_by_order(plan, command), summary, command, risk)
+            if exceeds_limits(ordered) and not plan.machine.primary_report.host.look.ok:
+                ordered = with_return_first(ordered, plan.primary)
             if not _is_agent_skipped(ordered, ordered.machine.incident):
                 return ordered, election
     return None
@@ -325,17 +332,20 @@ def _by_confirmation(plan: StepPlan) -> Takeover | None:
             summary = f"Promote {election.candidate}."
             if risk and (missing := _missing_standbys(plan, election, overrules=overrules)):
                 summary = f"Unless {missing} can come back, promote {election.candidate}."
-            elif _gives_up_acknowledged_commits(plan, election, overrules=overrules):
-                summary = f"Unless {primary} can come back, promote {election.candidate}."
-            return plan.run("", summary, command, risk), election
+            confirmed = plan.run("", summary, command, risk)
+            if _gives_up_acknowledged_commits(plan, election, overrules=overrules):
+                confirmed = with_return_first(confirmed, primary)
+            return confirmed, election
     return None
 
 
 def _gives_up_acknowledged_commits(plan: StepPlan, election: Election, *, overrules: bool) -> bool:
-    """Return whether only the lost primary's return would keep what synchronous commits promise."""
+    """Return whether the loss goes beyond what the kind of replication ordinarily risks."""
     loss = election.loss
+    if overrules or (loss is not None and loss.departure):
+        return True
     is_covered = loss is not None and (loss.nothing or loss.synchronous_only)
-    return plan.policy.synchronous_managed and (overrules or not is_covered)
+    return plan.policy.synchronous_managed and not is_covered
 
 
 def _missing_standbys(plan: StepPlan, election: Election, *, overrules: bool) -> str:
@@ -396,5 +406,10 @@ def _amount(election: Election) -> str:
 
 def confirm_off(plan: StepPlan, obstacle: str, node: NodeName, risk: str = "") -> StepPlan:
     """Add the steps by which an operator vouches for a node that failoverd cannot fence."""
+    return confirm_kept_off(plan.keep_off(obstacle, node), node, risk)
+
+
+def confirm_kept_off(plan: StepPlan, node: NodeName, risk: str = "") -> StepPlan:
+    """Add the confirmation for a node that an earlier step has turned off."""
     command = events.OperatorVouches("", node, _CHECKED)
-    return plan.keep_off(obstacle, node).run("", f"Continue without {node}.", command, risk)
+    return plan.run("", f"Continue without {node}.", command, risk)

@@ -138,7 +138,8 @@ def with_confirmation(way: WayOut, machine: Machine, now: Now, policy: Policy) -
     if takeover is None:
         return way
     otherwise = NextStep(Action.KEEP_OFF, "If that is not possible:")
-    return replace(way, steps=(*way.steps, otherwise, *takeover.steps))
+    steps = (replace(step, preface="") for step in takeover.steps)  # The repair comes first.
+    return replace(way, steps=(*way.steps, otherwise, *steps))
 
 
 def advice_for_block(machine: Machine, way: WayOut) -> str:

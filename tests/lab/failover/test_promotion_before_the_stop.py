@@ -111,3 +111,32 @@ def test_node_with_every_commit_is_adopted_without_a_command(lab, way):
         "pg1 has rejoined",
     )
     assert not any(cluster.lost_commits(client) for client in cluster.clients)
+
+
+@pytest.mark.parametrize("stopped_by", ["failoverd", "hand"])
+def test_stale_node_replaces_a_lost_primary_only_at_an_accepted_loss(lab, stopped_by):
+    lab.allow_two_primaries("the standby is promoted by hand")
+    cluster = InstalledCluster.build(lab, defaults=True)
+    monitor, (pg1, pg2) = cluster.monitor, cluster.servers
+    if stopped_by == "hand":
+        monitor.failoverd("pause")
+    pg2.sql("select pg_promote()")
+    if stopped_by == "hand":
+        pg2.systemctl("stop", pg2.service)
+        monitor.failoverd("resume", check=False)
+    cluster.wait_until(lambda: pg2.postmaster is None, RECOVERY_S, "pg2 is stopped")
+    cluster.ledger.wait_for(100)
+    cluster.power_off(pg1)
+    cluster.wait_until(
+        lambda: cluster.status()["blocked"] and next_command(cluster), RECOVERY_S, "it is blocked"
+    )
+
+    for command in ("status", "check"):
+        assert "First try to bring back pg1" in monitor.failoverd_output(command)
+    start, keep_off, confirm = cluster.status()["next_steps"]
+    assert (start["command"], keep_off["action"]) == ("failoverd rejoin pg2", "keep_off")
+    assert paste(monitor, start["command"], 120)[0] == 0
+    assert pg2.sql("select pg_is_in_recovery()") == "t"
+    assert "--accept-loss 16MB --overrule-synchronous" in confirm["command"]
+    assert paste(monitor, confirm["command"], 120)[0] == 0
+    cluster.wait_for_writes()

@@ -95,6 +95,15 @@ class Oracle:
         commits = (c for c in self.world.acknowledged if not (c.is_local and c.setting))
         return {commit.number for commit in commits} & history
 
+    def commits_beside_a_promotion_by_hand(self) -> dict[NodeName, set[int]]:
+        """Return the synchronous commits of a daemon's primary, if a hand promoted a later one."""
+        world, last = self.world, self.last_primary
+        if not (last.server.by_hand and self.policy.synchronous_managed):
+            return {}
+        primaries = {d.machine.memory.primary for d in self.daemons if d.alive} - {last.name}
+        commits = {c.number for c in world.acknowledged if c.synchronous} - world.erased
+        return {node: commits.intersection(world.server(node).wal) for node in primaries if node}
+
     def has_hidden_fault(self) -> bool:
         """Return whether a step can fail for a reason that shows only when it is tried."""
         has_agents = self.policy.fences_without_host

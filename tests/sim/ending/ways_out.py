@@ -28,6 +28,7 @@ RETRY_S = 30
 """For how long the status may offer no step while the daemon retries a blocked failover."""
 STEADY_S = 5
 """For how long writes must work before they count as restored."""
+MAKE_A_PRIMARY = ("adopt", "unfence", Action.PROMOTE)
 
 
 class WaysOut:
@@ -150,6 +151,7 @@ class WaysOut:
     def _carry_out(self, steps: list[NextStepStatus]) -> tuple[str, str] | None:
         """Take the steps until one fails. Return that failure, or None if the writes are back."""
         self._check_width()
+        self._check_order(steps)
         for step in steps:
             if (obstacle := self.operator.do(step)) is not None:
                 return f"the step {_name(step)} fails", f"{obstacle}; {describe(step)}"
@@ -159,6 +161,13 @@ class WaysOut:
         self._status = self.operator.read()
         return f"writes are still down after {', '.join(map(_name, steps))}", ""
 
+    def _check_order(self, steps: list[NextStepStatus]) -> None:
+        """Require that no node is made the primary before another is known to be off."""
+        names = list(map(_name, steps))
+        for at, name in enumerate(names):
+            if name in MAKE_A_PRIMARY and Action.KEEP_OFF in names[at:]:
+                self._fail(f"{name} comes before keep_off", ", ".join(names))
+
     def _take_the_way_out(self) -> None:
         survivors = ", ".join(host.name for host in self.oracle.survivors())
         self.world.log("oracle", f"{survivors} could serve; a human is needed: {self._why}")
@@ -166,7 +175,8 @@ class WaysOut:
             self._fail("no human was needed, and writes are still down")
         if not (steps := self._steps):
             self._fail("a way out exists, and no step is offered")
-        at_stake = self.oracle.commits_at_stake()
+        of_replaced = self.oracle.commits_beside_a_promotion_by_hand()
+        at_stake = self.oracle.commits_at_stake().union(*of_replaced.values())
         for sequence in range(1, MOST_SEQUENCES + 1):
             # One sequence must suffice, unless it brings up what no probe could show before.
             brings_back = any(step["action"] == Action.BRING_BACK for step in self._steps)
@@ -186,6 +196,10 @@ class WaysOut:
                 f"commits are lost by {', '.join(map(_name, steps))}, without a stated risk",
                 f"{writer.name} lacks {lost}",
             )
+        for node, commits in of_replaced.items():
+            is_offered = any(f"{node} " in step.get("preface", "") for step in steps)
+            if self.world.hosts[node].lost and commits.difference(writer.wal) and not is_offered:
+                self._fail("the return of a host with lost commits is not offered first", node)
 
     def _wait_for(
         self, condition: Callable[[], bool], lasting_s: int = 1, at_most_s: float = BOUND_S

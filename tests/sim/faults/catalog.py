@@ -316,6 +316,8 @@ def _hit(world: World, fault: Fault) -> Host:
             return standbys[0]
         case "another standby" if standbys:
             return standbys[-1]
+        case "the second node":
+            return list(world.hosts.values())[1]
         case "the first node":
             return next(iter(world.hosts.values()))
         case _:

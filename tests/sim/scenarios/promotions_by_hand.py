@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import product
 
 from tests.sim.faults.catalog import Fault
-from tests.sim.model.plan import NAMES, setup_policy
+from tests.sim.model.plan import NAMES, HostLoss, setup_policy
 from tests.sim.scenarios.keeper import AT, Planned, Scenarios, keeper_plan
 
-FIRST, STANDBY = "the first node", "a standby"
+FIRST, SECOND, STANDBY = "the first node", "the second node", "a standby"
 STOP, CRASH, LOST = (Fault(AT, kind, FIRST) for kind in ("clean stop", "crash", "host lost"))
 LAGS = Fault(AT - 2.0, "cut from standbys", FIRST, 2.5)
 WITHOUT_KEEPER = replace(setup_policy(NAMES), synchronous_managed=True, keeper=False)
@@ -26,6 +27,7 @@ def promotion_scenarios(plan: Planned, every: int) -> Scenarios:
     }
     for index, (kind, cluster) in enumerate(clusters.items()):
         runs = [*_in_any_order(), *_beside_other_faults()]
+        runs += _before_a_lost_host() if kind == "keeper" else []
         runs += _during_a_failover() if kind != "unmanaged" else []
         runs += _with_further_changes() if kind == "three nodes" else []
         for name, faults, changes in runs[index % every :: every]:
@@ -55,6 +57,32 @@ def _in_any_order() -> list[Run]:
             {},
         ),
     ]
+
+
+def _before_a_lost_host() -> list[Run]:
+    """Return each order of the commands, in haste and slowly, and then lose either host."""
+    orders = (
+        ("promote",), ("promote", "stop"), ("promote", "stop", "start"), ("stop", "promote"),
+        ("stop", "promote", "start"), ("promote", "stop it"), ("stop", "promote", "stop it"),
+        ("promote", "stop it", "stop"),
+    )  # fmt: skip
+    runs: list[Run] = []
+    for order, (gap_s, later_s), node in product(orders, ((0.4, 0.4), (1.5, 6.0)), NAMES[:2]):
+        times = {command: AT + index * gap_s for index, command in enumerate(order)}
+        stop = STOP
+        if "start" in times:
+            stop = replace(STOP, lasts=times["start"] - times["stop"], number=1)
+        faults = {
+            "stop": stop,
+            "promote": _promotion(0.0, SECOND),
+            "stop it": replace(STOP, whom=SECOND),
+        }
+        timed = tuple(replace(faults[c], at=at) for c, at in times.items() if c in faults)
+        lost_at = times[order[-1]] + later_s
+        changes = {"losses": (HostLoss(lost_at, node),), "trouble_ends": lost_at + 1.0}
+        name = f"{', '.join(order)}, {node} is lost after {later_s} s"
+        runs.append((name, timed, {**changes, "follows_way_back": False}))
+    return runs
 
 
 def _beside_other_faults() -> list[Run]:

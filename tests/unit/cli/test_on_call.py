@@ -408,3 +408,20 @@ def test_confirmation_names_the_node_that_must_be_off():
     words = ["confirm-fenced", "pg1", "--reason", "unplugged"]
     output = run_command(host_lost(), words, None, answer="y").output
     assert "If pg1 is off, type its name to confirm" in output
+
+
+def test_check_states_the_risk_of_the_command_that_it_suggests():
+    fix = r"fix: .* failoverd confirm-fenced pg1 .*   # This loses any commits that only pg1 has"
+    assert re.search(fix, read(host_lost)["check"])
+
+
+def test_check_first_offers_the_return_of_a_primary_that_only_a_stale_node_could_replace():
+    daemon = watching()
+    for _ in range(12):
+        daemon.sees(gone(), dead(timeline=2))
+    assert "fix: First try to bring back pg1" in daemon.reads()["check"]
+
+
+def test_check_never_suggests_starting_a_promoted_node_beside_the_primary():
+    check = watching().sees(healthy(), dead(timeline=2)).reads()["check"]
+    assert ("do not start this node" in check, "systemctl start" in check) == (True, False)

@@ -193,8 +193,7 @@ def test_status_names_a_restore_to_before_the_keepers_wal_and_the_way_without_lo
     for _ in range(8):
         pair.sees(gone(), cut_off(3 * MB + 48, reach=Outcome.TIMED_OUT))
     assert "pg2 lacks 3 MB of WAL" in pair.screen
-    assert "Unless pg1 can come back, promote pg2: failoverd failover" in " ".join(
-        pair.screen.split()
-    )
+    assert "First try to bring back pg1" in pair.screen
+    assert "Promote pg2: failoverd failover" in " ".join(pair.screen.split())
     assert "can lose acknowledged commits" in pair.screen
     assert pair.status["keeper"]["exclusive_bytes"] == MB

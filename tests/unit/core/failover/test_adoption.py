@@ -235,7 +235,7 @@ def test_no_other_standby_is_promoted_while_the_node_is_silent_and_unfenced():
 def test_one_of_two_promoted_nodes_is_adopted_only_on_command():
     daemon = keeps_seeing(watching(TRIO), STOPPED, NEW, NEW)
     adopt, _ = steps(daemon)
-    assert adopt.risk == "This gives up the commits that pg3 lacks."
+    assert adopt.risk == "This gives up any acknowledged commits that pg3 lacks."
     assert not keeps_seeing(daemon, STOPPED, NEW, gone(), polls=6).asked(Fence)
 
 

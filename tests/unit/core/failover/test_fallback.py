@@ -204,7 +204,7 @@ def test_status_prefers_the_return_of_a_primary_that_is_lost_during_a_fallback()
     pair = StrictPair(policy=replace(MANAGED, fences_without_host=False)).runs()
     without_receivers(pair).answered(SetSynchronous, SynchronousSet(WORDS))
     screen = pair.sees(healthy(), standby()).loses_primary().screen
-    assert "Unless pg1 can come back, promote pg2" in screen and "confirm-fenced" in screen
+    assert "First try to bring back pg1" in screen and "confirm-fenced" in screen
 
 
 def test_crashed_primary_is_replaced_after_a_fallback_only_with_its_wal():
@@ -456,8 +456,8 @@ def test_status_prefers_the_return_of_a_lost_primary_to_a_node_that_lacks_its_co
     screen = (
         pair.sees(healthy(), standby()).keeps_seeing(gone(), healthy(timeline=2), polls=12).screen
     )
-    assert "Unless pg1 can come back, keep pg2 as the primary" in screen
-    assert "Keeping pg2 gives up the commits that pg2 lacks." in screen
+    assert "First try to bring back pg1" in screen
+    assert "Keeping pg2 gives up any acknowledged commits that pg2 lacks." in screen
 
 
 @pytest.mark.parametrize("rows", [(keeper_row(),), BOTH_ROWS], ids=["only the keeper", "standby"])

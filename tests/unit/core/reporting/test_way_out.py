@@ -555,12 +555,6 @@ def test_hold_is_finished_only_after_its_failover_gives_up_the_lost_candidate():
     assert lines == [*GIVE_UP_PG2, "repair_server pg1", "failoverd adopt pg1"]
 
 
-def test_stopped_successor_is_started_after_its_adoption():
-    successor = dead(ControlState.SHUT_DOWN, timeline=2)
-    lines = lines_of(way_out_of(lasting(watching(MANUAL), gone(), successor)))
-    assert (lines[0], lines[-1]) == ("failoverd adopt pg2", "failoverd unfence pg2")
-
-
 def test_promotion_by_hand_is_followed_by_the_end_of_a_pause():
     daemon = lasting(watching().told(events.OperatorPause("ann")), cut_off(), cut_off())
     promote, resume = way_out_of(daemon).steps
