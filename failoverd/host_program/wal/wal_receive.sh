@@ -199,9 +199,17 @@ verb_wal_receive() {
 	exit
 }
 
+# Succeed unless someone has begun to promote the standby, which may have stopped reading before the
+# new WAL. It is then still in recovery for a while, but refuses to resume its replay. A promotion ends a
+# pause. Source: src/backend/access/transam/xlogfuncs.c.
+will_replay() {
+	output=$(echo 'select pg_wal_replay_resume() where not pg_is_wal_replay_paused()' | sql)
+}
+
 received() {
 	sync "$DATA/pg_wal" &
 	synced=$!
+	will_replay || not_done not_received "the server may not replay the copied WAL: $(complaint "$output")"
 	[ -z "$FD_until" ] || say_wal_beside
 	wait "$synced" || not_done not_received "$DATA/pg_wal could not be synced"
 	read_boot

@@ -437,3 +437,21 @@ async def test_retry_skips_segments_that_the_standby_has_replayed_and_removed(
     assert isinstance(result, Salvaged), result.evidence.sentence
     assert result.carried_bytes < result.end.end - position - 3 * MEGABYTE
     assert_nothing_lost(s, result)
+
+
+async def test_salvage_fails_if_someone_has_begun_to_promote_the_standby(
+    installation, work_dir, running
+):
+    s = scene(installation, work_dir, running)
+    # After its last record, the server looks for a free timeline while it is still in recovery.
+    hold = "touch is_ending; until [ -e may_end ]; do sleep 0.1; done"
+    restore = f'if grep -q "redo d[o]ne" {s.standby.log}; then {hold}; fi; false'
+    postgres.sql(s.standby, f"alter system set restore_command = '{restore}';")
+    position, is_ending = await s.lag(0.4).freeze(), s.standby.data_dir / "is_ending"
+    postgres.sql(s.standby, "select pg_promote(false);")
+    servers.wait_until(is_ending.exists, "the recovery is ending")
+    result = await s.salvage(position)
+    is_ending.rename(is_ending.with_name("may_end"))
+    servers.wait_until(lambda: not servers.in_recovery(s.standby), "the promotion has ended")
+    assert rows(s.standby) < s.wanted
+    assert isinstance(result, NotSalvaged)
