@@ -55,8 +55,8 @@ count_commits() {
 	awk '
 		/ desc: COMMIT(_PREPARED)? / { commits++; when = $0; sub(/.* desc: COMMIT(_PREPARED)? /, "", when)
 			sub(/^[0-9]+: /, "", when); sub(/;.*/, "", when); if (!first) first = when; last = when }
-		/ desc: PREPARE / { xid = $0; sub(/.* tx: */, "", xid); prepared[xid + 0] }
-		/ desc: (COMMIT|ABORT)_PREPARED / { xid = $0; sub(/.*_PREPARED /, "", xid); delete prepared[xid + 0] }
+		/ desc: PREPARE / { xid = $0; sub(/.* tx: */, "", xid); sub(/[^0-9].*/, "", xid); prepared[xid] }
+		/ desc: (COMMIT|ABORT)_PREPARED / { xid = $0; sub(/.*_PREPARED /, "", xid); sub(/[^0-9].*/, "", xid); delete prepared[xid] }
 		/^pg_waldump: / && !/first record is after/ { if (!said) said = $0 }
 		END {
 			for (xid in prepared) undecided++

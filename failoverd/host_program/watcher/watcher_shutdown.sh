@@ -48,8 +48,11 @@ find_stuck_sessions() {
 # note_session PID STATE PARENT. Without update_process_title, only the kernel shows the wait.
 note_session() {
 	[ "$1" != "$PID_FILE_PID" ] || return 0
-	for helper in checkpointer walsender archiver logger 'stats collector' 'io worker'; do
-		! has_title "/proc/$1" "$helper" || return 0
+	! has_title "/proc/$1" 'walsender ' || return 0
+	for helper in checkpointer archiver logger 'stats collector' 'io worker'; do
+		has_title "/proc/$1" "$helper" || continue
+		# A session's title begins with its role, which may have such a name, and then names the client.
+		case $title in *'[local]'* | *[0-9]\)*) ;; *) return 0 ;; esac
 	done
 	sleeps_in=''
 	{ read -r sleeps_in <"/proc/$1/wchan"; } 2>/dev/null

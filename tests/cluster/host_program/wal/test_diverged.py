@@ -3,9 +3,11 @@
 import asyncio
 import dataclasses
 import subprocess
+from pathlib import Path
 
 import pytest
 
+from failoverd import host_program
 from failoverd.core.facts.values import Lsn
 from failoverd.demo import postgres
 from tests.cluster.harness import servers
@@ -223,3 +225,15 @@ async def test_count_that_times_out_is_not_complete(diverged):
         "diverged", timeline="1", start=fork, until=until, seconds="1", bin_dir=bin_dir
     )
     assert (answer.field("commits"), answer.field("complete")) == ("0", "no")
+
+
+def test_prepared_transactions_with_large_ids_are_told_apart():
+    prepare = "rmgr: Transaction len (rec/tot): 9/9, tx: {0}, lsn: 0/1, desc: PREPARE gid g{0}: now"
+    abort = "rmgr: Transaction len (rec/tot): 9/9, tx: 0, lsn: 0/2, desc: ABORT_PREPARED {0}: now"
+    lines = [prepare.format(3000000001), prepare.format(3000000002), abort.format(3000000001)]
+    (script,) = Path(host_program.__file__).parent.glob("*/diverged.sh")
+    counted = subprocess.run(
+        ["sh", "-c", '. "$0"; count_commits', script],
+        input="\n".join(lines), capture_output=True, text=True, check=True, timeout=20,
+    )  # fmt: skip
+    assert counted.stdout.splitlines() == ["commits=1"]

@@ -58,7 +58,9 @@ async def test_shutdown_is_clean_and_acknowledges_nothing(installations, binarie
 async def test_nothing_is_released_while_a_session_may_still_commit(installation):
     async with watched(installation) as gated:
         server = gated.server
-        with session(server, "select pg_backend_pid()") as client:
+        # The title of this role's session begins like that of an auxiliary process.
+        postgres.sql(server, "set synchronous_commit = local; create role logger login")
+        with session(server, r"\connect postgres logger", "select pg_backend_pid()") as client:
             slow = int(client.stdout.readline())
             os.kill(slow, signal.SIGSTOP)
             with pytest.raises(postgres.PostgresFailed):
