@@ -25,13 +25,17 @@ def update_foreign_commits(machine: Machine, policy: Policy) -> Machine:
         return machine
     own = {memory.primary, *machine.promotion_requested}
     writers = {n: s for n, s in writable_servers(machine.view, memory).items() if n not in own}
+    # A standby that has followed such a node may have acknowledged its commits.
+    followers = machine.on_later_timeline if memory.promoted_nodes else ()
     if not (writers or memory.promoted_nodes or memory.unaccounted_nodes):
         return machine
     # A node that has missed the last failover takes the primary's own timeline number.
     promoted = {node for node, server in writers.items() if server.timeline >= memory.timeline}
     promoted |= {node for node in memory.promoted_nodes if _may_be_primary(machine, node, policy)}
     unaccounted = {n for n, s in writers.items() if _begins_to_commit(machine, n, s, policy)}
-    unaccounted |= {n for n in memory.unaccounted_nodes if not _is_returning(machine, n)}
+    unaccounted |= {
+        n for n in (*memory.unaccounted_nodes, *followers) if not _is_returning(machine, n)
+    }
     memory = replace(
         memory,
         promoted_nodes=frozenset(promoted - own),

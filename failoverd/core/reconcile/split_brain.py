@@ -60,7 +60,11 @@ def timeline_of(machine: Machine, node: NodeName) -> Timeline:
     """
     report = machine.view.report(node)
     facts = report.host.facts
-    from_sql = report.server.timeline if report.server is not None else Timeline(0)
+    # The control file of a node that crashed right after its promotion has the old timeline too.
+    server = report.server or (
+        report.last_server if node in machine.memory.unaccounted_nodes else None
+    )
+    from_sql = server.timeline if server is not None else Timeline(0)
     from_control_file = facts.control_timeline if facts is not None else Timeline(0)
     is_standby = facts is not None and facts.control_state in _IN_RECOVERY
     received = machine.memory.standby_timelines.get(node, 0) if is_standby else 0

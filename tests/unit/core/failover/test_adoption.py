@@ -13,8 +13,10 @@ from failoverd.core.facts.evidence import ProofKind
 from failoverd.core.facts.keeper import KeeperReport, KeeperState
 from failoverd.core.facts.values import Instant, Lsn, Timeline
 from failoverd.core.policy import Choice, Mode
+from failoverd.core.reconcile.foreign_commits import may_hold_unaccounted_commits
 from failoverd.core.reconcile.keeper import keeper_order
 from failoverd.core.reconcile.rejoins import rejoins_by_itself
+from failoverd.core.reconcile.split_brain import timeline_of
 from failoverd.core.reporting.way_out import way_out
 from failoverd.core.routing.health import CheckKind, HealthCheck, why_check_fails
 from failoverd.core.state.effects import (
@@ -44,6 +46,7 @@ from failoverd.core.state.states import Blocked, Electing, Fencing, Reverting
 from tests.support.builders import (
     FAILED,
     HERE,
+    HOSTS,
     PAIR,
     PG1,
     PG2,
@@ -406,3 +409,18 @@ def test_other_standby_that_is_promoted_to_the_same_timeline_is_stopped():
     old = dead(guard=Guard.OURS)
     daemon = keeps_seeing(three_failed_over(), old, committing_successor, NEW, polls=6)
     assert [fence.node for fence in daemon.asked(Fence)] == [PG3]
+
+
+def test_standby_that_followed_the_promoted_node_is_not_overwritten():
+    follower = streaming(-9000, upstream=HOSTS[PG2], timeline=2)
+    daemon = watching(replace(TRIO, can_rejoin=True)).told(OperatorPause("ann"))
+    machine = keeps_seeing(daemon, STOPPED, NEW, follower).machine
+    assert may_hold_unaccounted_commits(machine, PG3)
+
+
+def test_node_that_crashed_before_its_first_checkpoint_is_measured_on_its_own_timeline():
+    def crashed_at_once(name, at):
+        return replace(dead()(name, at), last_server=NEW(name, at).server)
+
+    daemon = keeps_seeing(watching(), healthy(), NEW).sees(healthy(), crashed_at_once)
+    assert timeline_of(daemon.machine, PG2) == 2
