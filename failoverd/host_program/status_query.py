@@ -62,6 +62,7 @@ select (select system_identifier::text from pg_control_system()) as system_ident
                   from pg_get_replication_slots() s order by slot_name) l) as slots,
        current_setting('synchronous_standby_names') as synchronous_standby_names,
        waiting.sessions as sync_waiters, waiting.xid as waiting_xid,
+       waiting.age as waiting_s,
        current_setting('primary_slot_name') as primary_slot_name,
        current_setting('allow_alter_system', true) as allow_alter_system,
        current_setting('archive_mode') <> 'off' as archives,
@@ -101,7 +102,8 @@ select (select system_identifier::text from pg_control_system()) as system_ident
        (select count(*)::int as sessions,
                (array_agg(coalesce(backend_xid::text::int8,
                                    (date_part('epoch', xact_start) * 1000000)::int8)
-                          order by xact_start, backend_xid::text::int8))[1] as xid
+                          order by xact_start, backend_xid::text::int8))[1] as xid,
+               extract(epoch from now() - min(query_start))::float8 as age
           from pg_stat_get_activity(null)
          where wait_event = 'SyncRep' and not pg_is_in_recovery()
            and (current_setting('synchronous_standby_names') <> '' or pg_conf_load_time()

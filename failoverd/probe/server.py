@@ -116,6 +116,7 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
         synchronous_standby_names=row["synchronous_standby_names"],
         sync_waiters=row["sync_waiters"],
         waiting_xid=row.get("waiting_xid"),
+        waiting_s=max(0.0, row.get("waiting_s") or 0.0),
         sync_bypasses=_sync_bypasses(row.get("sync_bypasses")),
         remote_apply_defaults=_sync_bypasses(row.get("remote_apply_defaults")),
         primary_slot_name=row["primary_slot_name"],

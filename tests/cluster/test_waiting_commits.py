@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import time
 
 import pytest
 
@@ -43,6 +44,16 @@ async def test_wait_in_commit_prepared_is_identified(cluster):
                 next_commit = f"select query {waiting}"
                 servers.wait_until(lambda: "'b'" in postgres.sql(primary, next_commit), "the next")
                 assert (await poll()).waiting_xid not in (None, first)
+
+
+async def test_age_of_a_wait_is_that_of_its_statement_and_not_of_its_transaction(cluster):
+    require(cluster.pg1, "absent")
+    async with sql_probe(cluster.pg1) as poll:
+        assert (await poll()).waiting_s == 0
+        began = time.monotonic()
+        with session(cluster.pg1, "begin", INSERT, "select pg_sleep(1)", "commit"):
+            await_waiters(cluster.pg1)
+            assert 0 < (await poll()).waiting_s < time.monotonic() - began - 1
 
 
 @pytest.mark.parametrize("by", ["poll", "host"])

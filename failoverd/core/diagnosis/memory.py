@@ -151,6 +151,8 @@ class CommitWait:
     """When the previous probe, which did not show this commit, read the primary."""
     since: Instant
     seen_at: Instant
+    is_certain: bool = stored(False, added=True)
+    """Whether the wait is known to be more than the usual round trip to a receiver."""
 
     @property
     def lasted_s(self) -> float:

@@ -131,7 +131,7 @@ def _remember_primary(memory: Memory, report: NodeReport, policy: Policy) -> Mem
         invalidated_slots=frozenset(s.name for s in server.slots if s.wal_status == LOST),
         required=server.limits or memory.required,
         application_names=_application_names(memory, server, policy),
-        commit_wait=track_commit_wait(memory, server),
+        commit_wait=track_commit_wait(memory, server, policy),
         primary_lsn=lsn,
         primary_lsn_at=lsn_at,
         peak_wal_rate=rate,

@@ -320,6 +320,8 @@ class ServerFacts:
 
     COMMIT PREPARED has no ID, and is identified by its start in microseconds since 1970.
     """
+    waiting_s: float = stored(0.0, added=True)
+    """For how long the oldest of the statements that wait for a standby has been running."""
     slot_settings: SlotSettings | None = stored(None, added=True)
     is_replaying: bool = stored(False, added=True)
     """Whether a standby needs no WAL receiver yet, because it has WAL on disk or in an archive."""

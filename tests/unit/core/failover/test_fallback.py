@@ -272,13 +272,13 @@ def test_status_warns_of_the_wait_that_follows_a_relaxation():
     assert "That begins when `failoverd relax` ends." in " ".join(screen.split())
 
 
-@pytest.mark.parametrize(("polls", "is_listed"), [(2, False), (21, True)])
-def test_history_lists_a_wait_of_commits(polls, is_listed):
+@pytest.mark.parametrize("polls", [1, 2, 21])
+def test_history_lists_a_wait_of_commits(polls):
     pair = StrictPair().runs().runs(polls, FULL, has_standby=False, sync_waiters=1, waiting_xid=7)
     entries = [TimedEntry(pair.now.wall, entry) for entry in pair.runs(1, keeper()).entries]
     alarms = false_alarms((number, False, entry) for number, entry in enumerate(entries))
     rows = [history_row(summary("main", f"s{alarm.number}", alarm.told)) for alarm in alarms]
-    expected = [("commits on pg1 waited for synchronous replication", "21.0 s")] * is_listed
+    expected = [("commits on pg1 waited for synchronous replication", f"{polls}.0 s")]
     assert [(row[1], row[4]) for row in rows] == expected
 
 

@@ -122,7 +122,7 @@ EXAMPLES = {
         step(before=FALLEN_BACK, after=remembering(promise=IN_FORCE)), EntryKind.SYNCHRONOUS, INFO,
     ),
     "end_of_commit_wait": (
-        step(before=remembering(commit_wait=CommitWait(7, None, 90.0, 99.0))),
+        step(before=remembering(commit_wait=CommitWait(7, None, 90.0, 99.0, is_certain=True))),
         EntryKind.SYNCHRONOUS, WARNING,
     ),
     "released_standbys": (standby_released(), EntryKind.SLOTS, WARNING),
