@@ -46,6 +46,7 @@ VOLATILE_KEYS = frozenset(
         "start",
         "end",
         "exclusive_bytes",
+        "dropped_bytes",
         "used_bytes",
         "room_bytes",
         "flush_s",

@@ -136,6 +136,8 @@ class Takeover(TypedDict):
 
     With `loss_unverified`, this is a lower bound.
     """
+    waiting_commits: NotRequired[int]
+    """How many of the lost or diverged commits were still waiting, and so never acknowledged."""
     loss_proven: bool
     loss_unverified: NotRequired[str]
     """Which evidence is missing to verify that no more than `lost_bytes` was lost, or ""."""
@@ -185,6 +187,10 @@ class IncidentSummary(Takeover):
     """Whether an operator gave up a restore or an upgrade, and returned to a standby's data."""
     announced_restore: NotRequired[bool]
     """Whether the outcome `promoted_by_hand` is a restore that an operator had announced."""
+    promoted_node: NotRequired[str | None]
+    """The node that someone else had promoted when the incident ended."""
+    fallback_open: NotRequired[bool]
+    """Whether the outcome is a `fallback` that has not ended."""
     suspected: str
     began: str
     ended: str
@@ -379,6 +385,10 @@ class KeeperStatus(TypedDict):
     """The primary's WAL that the keeper has not flushed, or None if that is unknown."""
     exclusive_bytes: int
     """The WAL that the keeper has and no standby is known to have."""
+    dropped_bytes: NotRequired[int | None]
+    """The WAL before `start` that no standby is known to have, or None if that is unknown."""
+    drops_oldest: NotRequired[bool]
+    """Whether the keeper drops its oldest WAL when it is full. `room_bytes` includes that WAL."""
     used_bytes: int
     room_bytes: int
     flush_s: float

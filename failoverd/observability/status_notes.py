@@ -21,11 +21,17 @@ def keeper_line(status: Status) -> str:
     # A keeper that has just started has not measured its room yet.
     is_measured = keeper["room_bytes"] or keeper["state"] == KeeperState.FULL
     room = f", room for {size(keeper['room_bytes'])}" if is_measured else ""
+    dropped_bytes = keeper.get("dropped_bytes")
+    lacking = f"{size(keeper['exclusive_bytes'] + (dropped_bytes or 0))} not on a standby"
+    if dropped_bytes:
+        lacking += f" (it holds only the last {size(keeper['exclusive_bytes'])})"
+    if keeper.get("drops_oldest"):
+        room = ", dropping its oldest WAL when full"
+        lacking = f"at least {lacking}" if dropped_bytes is None else lacking
     lag_bytes = keeper.get("lag_bytes")
     lag = "" if lag_bytes is None else f" {size(lag_bytes)} behind the primary,"
     line = (
-        f"{capital(keeper['sentence'])}:{lag} {size(keeper['exclusive_bytes'])} not on a standby,"
-        f" {size(keeper['used_bytes'])} used{room}."
+        f"{capital(keeper['sentence'])}:{lag} {lacking}, {size(keeper['used_bytes'])} used{room}."
     )
     return f"{line} To fix: {keeper['fix']}" if keeper["fix"] else line
 

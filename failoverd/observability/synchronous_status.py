@@ -52,6 +52,8 @@ def keeper_status(machine: Machine, policy: Policy, ongoing: Ongoing) -> KeeperS
         "end": None if report.wal is None else str(report.wal.end),
         "lag_bytes": synchronous.keeper_lag_bytes(machine),
         "exclusive_bytes": synchronous.exclusive_bytes(machine, policy),
+        "dropped_bytes": synchronous.dropped_bytes(machine, policy),
+        "drops_oldest": report.may_drop_oldest,
         "used_bytes": report.used_bytes,
         "room_bytes": report.room_bytes,
         "flush_s": round(report.flush_s, 6),

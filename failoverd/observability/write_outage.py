@@ -18,6 +18,7 @@ from failoverd.core.diagnosis.streaming import streams_directly
 from failoverd.core.facts.cluster import NodeReport, Outcome
 from failoverd.core.facts.values import Instant, Lsn, NodeName, Now
 from failoverd.core.policy import Policy
+from failoverd.core.reporting.outage import lacks_receivers
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.jobs import RECORDED
 from failoverd.core.state.machine import Machine
@@ -156,7 +157,7 @@ def _acceptances(machine: Machine, *, commits_hang: bool) -> Iterator[Instant]:
         report, job = machine.view.report(node), machine.jobs.get(node)
         is_replaced = job is not None and job.job in RECORDED
         is_read_only = report.server is not None and report.server.read_only
-        hangs = commits_hang and node == memory.primary
+        hangs = commits_hang if node == memory.primary else lacks_receivers(report.server)
         if is_replaced or is_read_only or hangs or _is_shutting_down(report):
             continue
         # A report repeats the last write check, which is rare on an idle server and may be off.

@@ -184,7 +184,7 @@ def _keep_from(machine: Machine, primary: ServerFacts, standbys: list[NodeName])
     if not standbys or any(streaming):
         return _slowest_to_serve(machine, sorted(filter(None, streaming)))
     memory, report = machine.memory, machine.keeper_seen
-    known = {n: at for n in standbys if (at := _last_position(machine, primary, n)) is not None}
+    known = {n: at for n in standbys if (at := last_position(machine, primary, n)) is not None}
     if memory.keep_from is None or report is None:
         return memory.keep_from or max(known.values(), default=None)
     end = Lsn(0) if report.wal is None else report.wal.end
@@ -220,7 +220,7 @@ def _streamed_position(machine: Machine, primary: ServerFacts, node: NodeName) -
     return min((row.flush_lsn for row in rows if row.flush_lsn is not None), default=None)
 
 
-def _last_position(machine: Machine, primary: ServerFacts, node: NodeName) -> Lsn | None:
+def last_position(machine: Machine, primary: ServerFacts, node: NodeName) -> Lsn | None:
     """Return how much WAL a standby had when it went away, by its slot or its own report."""
     name = machine.memory.custom_slots.get(node, slot_name(node))
     for slot in primary.slots:

@@ -19,7 +19,16 @@ def lacks_synchronous_standbys(machine: Machine) -> bool:
     required = parse_setting(server.synchronous_standby_names)
     if required is None or not all(sender.sync_state for sender in server.senders):
         return False  # A role without pg_monitor cannot see the state.
-    return len(acknowledging_senders(machine, server)) < required.count
+    # A stalled receiver causes no outage until a commit waits for it.
+    senders = working_senders(machine, server) if server.sync_waiters else server.senders
+    return sum(sender.sync_state in SYNCHRONOUS for sender in senders) < required.count
+
+
+def lacks_receivers(server: ServerFacts | None) -> bool:
+    """Return whether a writable server has no receiver for which its commits would wait."""
+    if server is None or server.in_recovery or not server.synchronous_standby_names:
+        return False
+    return all(sender.sync_state == "async" for sender in server.senders)
 
 
 def may_hang_unseen(machine: Machine) -> bool:
@@ -34,22 +43,20 @@ STALLED_S = 3.0
 """How long a receiver must make no progress before waiting commits are attributed to it."""
 
 
-def acknowledging_senders(machine: Machine, primary: ServerFacts) -> list[Sender]:
-    """Return the primary's synchronous receivers, without those that are known to be stalled.
+def working_senders(machine: Machine, primary: ServerFacts) -> list[Sender]:
+    """Return the primary's receivers, without those that are known to be stalled.
 
     A receiver that is cut off stays in pg_stat_replication until wal_sender_timeout.
     """
     stalled = {
         KEEPER if node == KEEPER else machine.memory.name_on_primary(node).lower()
         for node, progress in machine.memory.keeping.items()
-        if primary.sync_waiters
-        and progress.seen_at == primary.seen_at
+        if progress.seen_at == primary.seen_at
         and progress.away_since is not None
         and progress.seen_at - progress.away_since >= STALLED_S
     }
     return [
         sender
         for sender in primary.senders
-        if sender.sync_state in SYNCHRONOUS
-        and (KEEPER if is_keeper(name := sender.application_name.lower()) else name) not in stalled
+        if (KEEPER if is_keeper(name := sender.application_name.lower()) else name) not in stalled
     ]

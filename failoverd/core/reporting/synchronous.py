@@ -7,15 +7,15 @@ from failoverd.core.facts.clear_setting import clear_setting_command, last_facts
 from failoverd.core.facts.cluster import ServerFacts
 from failoverd.core.facts.keeper import KEEPER, KeeperReport, KeeperState, is_keeper
 from failoverd.core.facts.keeper_text import keeper_state_text
-from failoverd.core.facts.sync_guarantee import parse_setting
-from failoverd.core.facts.values import NodeName
+from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
+from failoverd.core.facts.values import Lsn, NodeName
 from failoverd.core.failover.kept_wal import keeper_name, observed_keeper
 from failoverd.core.failover.presumed_primary import with_presumed_primary
 from failoverd.core.failover.salvage import ATTEMPTS
 from failoverd.core.failover.sync_setting import is_strict, may_lower_setting, strict_receivers
 from failoverd.core.policy import Mode, Policy
-from failoverd.core.reconcile.keeper import standbys_served_by_keeper
-from failoverd.core.reporting.outage import acknowledging_senders, lacks_synchronous_standbys
+from failoverd.core.reconcile.keeper import last_position, standbys_served_by_keeper
+from failoverd.core.reporting.outage import lacks_synchronous_standbys, working_senders
 from failoverd.core.state.effects import Salvage
 from failoverd.core.state.events import Event, Replied
 from failoverd.core.state.machine import Machine, mode_of
@@ -47,8 +47,22 @@ def exclusive_bytes(machine: Machine, policy: Policy) -> int:
     """Return how much of the keeper's WAL no standby is known to have."""
     machine = with_presumed_primary(machine, policy)
     wal = observed_keeper(machine)
-    if wal is None:
-        return 0
+    return 0 if wal is None else max(0, wal.end - max([wal.start, *_on_standbys(machine, policy)]))
+
+
+def dropped_bytes(machine: Machine, policy: Policy) -> int | None:
+    """Return how much WAL lies between the standbys' and the keeper's, or None if unknown."""
+    machine = with_presumed_primary(machine, policy)
+    wal, primary = observed_keeper(machine), machine.view.server(machine.memory.primary)
+    positions, standbys = _on_standbys(machine, policy), standbys_served_by_keeper(machine, policy)
+    if primary is not None:
+        positions += filter(None, (last_position(machine, primary, node) for node in standbys))
+    positions = positions or [*filter(None, map(machine.memory.flushed.get, standbys))]
+    return max(0, wal.start - max(positions)) if wal and positions else None
+
+
+def _on_standbys(machine: Machine, policy: Policy) -> list[Lsn]:
+    """Return the positions up to which a standby is known to have the WAL."""
     memory, view = machine.memory, machine.view
     reports = map(view.report, standbys_served_by_keeper(machine, policy))
     received = {
@@ -61,7 +75,7 @@ def exclusive_bytes(machine: Machine, policy: Policy) -> int:
     # A standby that was restored from an image no longer has the WAL up to `keep_from`.
     is_restored = any(view.server(node) for node in shrunken_wal(received, memory, view))
     keep_from = None if is_restored else memory.keep_from
-    return max(0, wal.end - max(wal.start, keep_from or wal.start, *received.values()))
+    return [*filter(None, [keep_from]), *received.values()]
 
 
 def bytes_from_keeper(event: Event) -> int:
@@ -98,7 +112,8 @@ def keeper_fix(machine: Machine, policy: Policy) -> str:
 
 
 def _acknowledging_names(machine: Machine, primary: ServerFacts) -> set[str]:
-    return {sender.application_name.lower() for sender in acknowledging_senders(machine, primary)}
+    senders = working_senders(machine, primary)
+    return {s.application_name.lower() for s in senders if s.sync_state in SYNCHRONOUS}
 
 
 def awaited_standbys(machine: Machine, policy: Policy) -> list[NodeName]:
@@ -174,7 +189,8 @@ def strict_warning(machine: Machine, policy: Policy) -> str:
         keeper_name(machine) if node == KEEPER else machine.memory.name_on_primary(node).lower()
         for node in strict_receivers(policy, primary)
     }
-    count = sum(s.streams and s.application_name.lower() in names for s in server.senders)
+    senders = working_senders(machine, server)
+    count = sum(s.streams and s.application_name.lower() in names for s in senders)
     if count >= policy.synchronous_count or lacks_synchronous_standbys(machine):
         return ""
     return f"Commits on {primary} will wait, because too few standbys or keepers are streaming"
