@@ -27,7 +27,7 @@ from failoverd.observability.documents import (
     Status,
 )
 from failoverd.observability.headline import has_open_incident
-from failoverd.observability.incident_summary import UNDER_WAY
+from failoverd.observability.incident_summary import FALLBACK, UNDER_WAY
 from failoverd.observability.incident_text import HISTORY, history_row, what_happened
 from failoverd.observability.node_table import node_columns, node_row
 from failoverd.observability.problems.problem import Level
@@ -303,10 +303,9 @@ def _timeline(incident: IncidentWithTimeline) -> str:
 
 
 def _last_incident(shown: ClusterOnPage) -> Iterator[str]:
-    if not shown.incidents:
-        return
-    last, is_open = shown.incidents[0], has_open_incident(shown.status)
-    if is_open and last["outcome"] != UNDER_WAY:
+    last = next((row for row in shown.incidents if row["outcome"] != FALLBACK), None)
+    is_open = has_open_incident(shown.status)
+    if last is None or (is_open and last["outcome"] != UNDER_WAY):
         return
     title = "Current incident" if is_open else "Last incident"
     when, what, *_ = history_row(last)

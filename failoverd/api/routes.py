@@ -245,7 +245,7 @@ def _json_or_404(number: Number, document: Mapping[str, Any] | None) -> web.Resp
 def _number(text: str) -> Number:
     if text.isdecimal() and len(text) < DIGITS:
         return int(text)
-    if text[:1] == "s" and text[1:].isdecimal() and len(text) < DIGITS:
+    if text[:1] in ("f", "s") and text[1:].isdecimal() and len(text) < DIGITS:
         return text
     raise web.HTTPNotFound(
         reason="expected an incident number such as 3, or an event ID such as s41"

@@ -166,7 +166,7 @@ def _print_incident(obj: Context, incident: str | None, form: str) -> None:
     """Print a document about the given incident, or about the current or latest one."""
     with _incidents(obj) as incidents:
         incident = incident or _latest(incidents.listed())
-        is_id = re.fullmatch("s?[0-9]{1,16}", incident)
+        is_id = re.fullmatch("[fs]?[0-9]{1,16}", incident)
         body = incidents.read(incident, form) if is_id else None
     if body is None:
         fail(f"There is no incident {incident}. To list them: failoverd history")
@@ -174,8 +174,9 @@ def _print_incident(obj: Context, incident: str | None, form: str) -> None:
 
 
 def _latest(rows: list[IncidentWithTimeline]) -> str:
-    """Return the ID of the newest incident, skipping false alarms and restarts of standbys."""
-    major = [row for row in rows if row["outcome"] not in ("false_alarm", "standby_restarted")]
+    """Return the ID of the newest incident, skipping the minor events."""
+    minor = ("false_alarm", "standby_restarted", "fallback")
+    major = [row for row in rows if row["outcome"] not in minor]
     if not major:
         latest = f" To see the latest event: failoverd report {rows[0]['id']}" if rows else ""
         fail(f"No failover yet.{latest}")

@@ -117,7 +117,9 @@ def insert_taken(db: sqlite3.Connection, items: Sequence[Encoded]) -> MachineRow
 
 
 def _is_suspicion(entry: JournalEntry) -> bool:
-    """Return whether an entry is about an outage, a suspicion, a refused failover or a restart."""
+    """Return whether an entry is about something other than a failover that `history` lists."""
+    if entry.fallback_cause or entry.ends_fallback:
+        return True
     if entry.ends_outage or (entry.diagnosis == Diagnosis.READ_ONLY and entry.old_primary):
         return True
     is_result = entry.outcome is not None or bool(entry.restarts or entry.adopted)

@@ -26,7 +26,9 @@ from failoverd.journal.records import (
     Record,
     TimedEntry,
     commits_resumed,
+    fallbacks,
     false_alarms,
+    side_kept,
 )
 from failoverd.journal.schema import EACH_END
 
@@ -120,7 +122,26 @@ class History:
         resumed = None if confirmed is None else self._commits_resumed(cluster, confirmed)
         if resumed is not None:
             entries.insert(sum(timed.at <= resumed.at for timed in entries), resumed)
-        return (*suspicion, *entries)
+        return (*suspicion, *entries, *self._later_adoption(cluster, rows[-1][0], entries))
+
+    def _later_adoption(
+        self, cluster: str, last: int, entries: Sequence[TimedEntry]
+    ) -> list[TimedEntry]:
+        """Return an entry that says that a side of a split brain was kept after its end, if so.
+
+        `last` is the ID of the incident's last record.
+        """
+        sides = [entry.divergence for _, entry in entries if entry.split and entry.divergence]
+        if not sides:
+            return []
+        rows = self.select(
+            f"{_SELECT_ENTRIES} AND id BETWEEN :last + 1 AND :last + {ALARM_SEARCH_RECORDS}"
+            f" AND ({_IS_ADOPTION} OR json_extract(entry, '$.outcome') = 'succeeded')"
+            " AND json_extract(machine, '$.memory.timeline') = :timeline ORDER BY id LIMIT 1",
+            {"cluster": cluster, "last": last, "timeline": sides[-1].timeline},
+        )
+        timed = (self._timed_entry(cluster, row) for row in rows)
+        return [side_kept(item) for item in timed if item.entry.adopted == sides[-1].node]
 
     def _commits_resumed(self, cluster: str, confirmed: int) -> TimedEntry | None:
         """Return an entry for the time at which commits stopped hanging after a promotion, or None.
@@ -138,10 +159,16 @@ class History:
         """Return the records of one incident or false alarm, oldest first.
 
         The records include the inputs from which each decision was made. A false alarm is
-        identified by a name such as `s41`.
+        identified by a name such as `s41`, and a fallback by one such as `f41`.
         """
         if isinstance(number, int):
             rows = self._of_incident(READ, cluster, number)
+            return tuple(self._record(cluster, row) for row in rows)
+        if number.startswith("f"):
+            first = int(number[1:])
+            query = f"{READ} AND id >= :first AND {_IS_OF_FALLBACK} ORDER BY id LIMIT :many"
+            many = len(self.fallbacks(cluster).get(first, ()))
+            rows = self.select(query, {"cluster": cluster, "first": first, "many": many})
             return tuple(self._record(cluster, row) for row in rows)
         for alarm in self.doubts(cluster):
             if f"s{alarm.number}" == number:
@@ -159,14 +186,21 @@ class History:
     def doubts(self, cluster: str, limit: int = 2000) -> tuple[FalseAlarm, ...]:
         """Return the false alarms and refused failovers, oldest first."""
         rows = self.select(
-            f"{_SELECT_ENTRIES} AND id > (SELECT max(id) FROM records) - {ALARM_SEARCH_RECORDS}"
-            f" AND {_IS_SUSPICION} ORDER BY id DESC LIMIT :limit",
+            f"{_SELECT_ENTRIES} AND {_IS_RECENT} AND {_IS_SUSPICION} ORDER BY id DESC LIMIT :limit",
             {"cluster": cluster, "limit": limit},
         )
         alarms = false_alarms(
             (row[0], row[3] > 0, self._timed_entry(cluster, row)) for row in reversed(rows)
         )
         return tuple(self._with_sequel(cluster, alarm) for alarm in alarms)
+
+    def fallbacks(self, cluster: str) -> dict[int, list[TimedEntry]]:
+        """Return the entries of each fallback, by the ID of its first record."""
+        rows = self.select(
+            f"{_SELECT_ENTRIES} AND {_IS_RECENT} AND {_IS_OF_FALLBACK} ORDER BY id",
+            {"cluster": cluster},
+        )
+        return fallbacks((row[0], self._timed_entry(cluster, row)) for row in rows)
 
     def _with_sequel(self, cluster: str, alarm: FalseAlarm) -> FalseAlarm:
         if not alarm.told[-1].entry.adopted:
@@ -258,6 +292,13 @@ def records_leading_to(earlier: Sequence[TimedEntry]) -> Sequence[TimedEntry]:
 READ = "SELECT id, version, at, epoch, entry, machine, view FROM records WHERE cluster = :cluster"
 
 _SELECT_ENTRIES = "SELECT id, version, at, epoch, entry FROM records WHERE cluster = :cluster"
+
+_IS_RECENT = f"id > (SELECT max(id) FROM records) - {ALARM_SEARCH_RECORDS}"
+
+_IS_OF_FALLBACK = (
+    "coalesce(json_extract(entry, '$.fallback_cause'), json_extract(entry, '$.ends_fallback'))"
+    " IS NOT NULL"
+)
 
 _IS_ADOPTION = f"json_extract(entry, '$.answer') = '{ADOPTED}'"
 

@@ -60,6 +60,11 @@ class JournalReader:
         by_number = {doubt.number: doubt for doubts in per_file for doubt in doubts}
         return tuple(by_number[number] for number in sorted(by_number))
 
+    def fallbacks(self, cluster: str) -> dict[str, list[TimedEntry]]:
+        """Return the entries of each fallback, by its ID, such as `f41`."""
+        per_file = list(self._in_each_file(lambda history: history.fallbacks(cluster)))
+        return {f"f{n}": told for periods in reversed(per_file) for n, told in periods.items()}
+
     def older_files(self) -> list[Path]:
         """Return the earlier journal files that have been replaced.
 

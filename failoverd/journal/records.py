@@ -15,9 +15,9 @@ from failoverd.core.facts.cluster import ClusterView
 from failoverd.core.facts.values import Epoch, Now, WallTime
 from failoverd.core.policy import Policy
 from failoverd.core.reporting.explanation import Explanation, explain
-from failoverd.core.reporting.journal_entry import EntryKind, JournalEntry
+from failoverd.core.reporting.journal_entry import ADOPTED, EntryKind, JournalEntry
 from failoverd.core.reporting.step_report import report_step
-from failoverd.core.state.events import Event
+from failoverd.core.state.events import Event, Trigger
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import StateName
 from failoverd.core.step import step
@@ -78,6 +78,13 @@ def commits_resumed(probed: TimedEntry) -> TimedEntry:
     return TimedEntry(probed.at, replace(marker, answer=COMMITS_RESUMED))
 
 
+def side_kept(adoption: TimedEntry) -> TimedEntry:
+    """Return an entry for a split brain's report, which says only that a node was adopted later."""
+    entry, state = adoption.entry, StateName.WATCHING
+    marker = JournalEntry(EntryKind.DIAGNOSIS, state, state, entry.trigger, entry.statement)
+    return TimedEntry(adoption.at, replace(marker, answer=ADOPTED, target=entry.adopted))
+
+
 TimedEntries = Sequence[tuple[WallTime, JournalEntry]]
 """The entries of one incident, oldest first."""
 
@@ -120,6 +127,9 @@ def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[False
         first = first if suspected else number
         if timed.entry.to_state is StateName.SUSPECT or (suspected and _resumes(timed.entry)):
             suspected = (*suspected, timed)
+        elif suspected and (index := _alarm_prolonged_by((*suspected, timed), alarms)) is not None:
+            alarms[index] = replace(alarms[index], told=(*alarms[index].told, *suspected, timed))
+            suspected = ()
         elif suspected or timed.entry.outcome or timed.entry.restarts or timed.entry.adopted:
             alarms.append(FalseAlarm(first, (*suspected, timed)))
             suspected = ()
@@ -132,6 +142,30 @@ def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[False
     return (*alarms, *([FalseAlarm(first, suspected)] if suspected else []))
 
 
+FALLBACK = "Fallback"
+"""The `answer` code of the entries of a fallback's report, which are derived and never stored."""
+
+
+def fallbacks(records: Iterable[tuple[int, TimedEntry]]) -> dict[int, list[TimedEntry]]:
+    """Return the causes and the end of each fallback, by the ID of its first record.
+
+    The entries say nothing else, because their steps may also belong to an incident.
+    """
+    periods: dict[int, list[TimedEntry]] = {}
+    first: int | None = None
+    for number, (at, entry) in records:
+        if entry.fallback_cause and first is None:
+            first = number
+        if first is None or not (entry.fallback_cause or entry.ends_fallback):
+            continue
+        state, sentence = entry.to_state, entry.fallback_cause or "The fallback has ended."
+        news = JournalEntry(EntryKind.SYNCHRONOUS, state, state, Trigger.AUTOMATIC, sentence)
+        news = replace(news, answer=FALLBACK, ends_fallback=entry.ends_fallback)
+        periods.setdefault(first, []).append(TimedEntry(at, news))
+        first = None if entry.ends_fallback else first
+    return periods
+
+
 def _turns_read_only(entry: JournalEntry, alarms: Sequence[FalseAlarm]) -> bool:
     is_known = bool(alarms) and alarms[-1].told[-1].entry.diagnosis == Diagnosis.READ_ONLY
     return entry.diagnosis == Diagnosis.READ_ONLY and not is_known
@@ -141,6 +175,14 @@ def _resumes(entry: JournalEntry) -> bool:
     """Return whether a restarted daemon still finds the primary failing, and will suspect it."""
     has_started = (entry.from_state, entry.to_state) == (StateName.STARTING, StateName.WATCHING)
     return has_started and entry.diagnosis not in FINE and not entry.adopted
+
+
+def _alarm_prolonged_by(told: Sequence[TimedEntry], alarms: Sequence[FalseAlarm]) -> int | None:
+    """Return the index of the refusal of whose outage this suspicion is only the end."""
+    if any(entry.outcome or entry.restarts or entry.adopted for _, entry in told):
+        return None
+    index = _alarm_ended_by(told[-1], alarms)
+    return index if index is not None and alarms[index].told[-1].entry.outcome else None
 
 
 def _alarm_ended_by(end: TimedEntry, alarms: Sequence[FalseAlarm]) -> int | None:
@@ -185,8 +227,11 @@ def _without_view(machine: Machine) -> Machine:
 
 
 SENTENCES = frozenset(
-    {"advice", "failed", "plan_ended", "refused", "said", "seen", "sentence", "why", "would"}
-)
+    {
+        "advice", "failed", "fallback_cause", "plan_ended", "refused", "said", "seen", "sentence",
+        "why", "would",
+    }
+)  # fmt: skip
 """The names of journaled fields that hold messages for operators.
 
 Another version may word them differently, so they are not compared when a decision is recomputed.

@@ -39,6 +39,8 @@ class IncidentReader:
         """Return the records of one incident, or nothing if it does not exist."""
         if isinstance(number, int):
             return self._reader.entries(cluster, number)
+        if number.startswith("f"):
+            return self._reader.fallbacks(cluster).get(number, ())
         matches = (d.told for d in self._reader.doubts(cluster) if f"s{d.number}" == number)
         return next(matches, ())
 
@@ -54,9 +56,12 @@ class IncidentReader:
             report.line(cluster, f"s{doubt.number}", doubt.told)
             for doubt in self._reader.doubts(cluster)
         ]
-        return sorted(
-            [*begun, *suspicions], key=lambda incident: str(incident["began"]), reverse=True
-        )
+        fallbacks = [
+            report.line(cluster, number, records)
+            for number, records in self._reader.fallbacks(cluster).items()
+        ]
+        incidents = [*begun, *suspicions, *fallbacks]
+        return sorted(incidents, key=lambda incident: str(incident["began"]), reverse=True)
 
     def document(self, cluster: str, number: Number) -> dict[str, Any] | None:
         records = self.records_of(cluster, number)

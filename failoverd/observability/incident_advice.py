@@ -28,6 +28,7 @@ from failoverd.observability.incident_records import (
     rejoin_of,
 )
 from failoverd.observability.incident_summary import (
+    FALLBACK,
     FALSE_ALARM,
     PROMOTED_BY_HAND,
     RESTART_FAILED,
@@ -87,7 +88,7 @@ def next_steps(head: IncidentSummary, records: TimedEntries) -> list[str]:
             return ["Fix the cause that the server logged. To try again, run `failoverd ack`."]
         case outcome if outcome in RESTARTS:
             return [f"Look for the cause in the server log of {listed(head['restarted'])}."]
-        case outcome if outcome == FALSE_ALARM:
+        case outcome if outcome in (FALSE_ALARM, FALLBACK):
             return [_step_after_recovery(head, old)]
         case _ if head["blocked"]:
             return ["Run `failoverd status` for the command that lets the failover continue."]
@@ -105,6 +106,10 @@ def _timeline_step(records: TimedEntries, new: str) -> str:
 
 
 def _step_after_recovery(head: IncidentSummary, primary: str) -> str:
+    if head.get("fallback_open"):
+        return "Run `failoverd status` for the way to protect the commits again."
+    if head["outcome"] == FALLBACK:
+        return "If this happens often, find out why the standbys fall behind (docs/keeper.md)."
     if head["diagnosis"] == "read_only":
         return "failoverd took no action, because `default_transaction_read_only` was on."
     if head["diagnosis"] == "sync_blocked":
@@ -147,7 +152,7 @@ def _split_brain_steps(records: TimedEntries) -> Iterator[str]:
     else:
         yield "Only one node accepts writes now."
     for divergence in latest(records):
-        if divergence.complete and not divergence.commits:
+        if divergence.complete and not divergence.has_finished_commits:
             continue
         if rejoin_of(divergence.node, records):
             yield (
@@ -236,7 +241,9 @@ def _loss_steps(records: TimedEntries, old: str) -> list[str]:
         return [f"Inform the owners of the data: {loss.sentence}."]
     if counted and counted.commits:
         return [f"Inform the owners of the data: {counted.sentence}."]
-    figure = "an estimate" if loss.lost_bytes and loss.least_bytes is None else "unknown"
+    figure = "an estimate" if loss.lost_bytes else "unknown"
+    if loss.least_bytes is not None:
+        figure = "a lower bound" if loss.least_bytes else "unknown"
     if any(entry.of_incident for _, entry in records):
         return [f"The loss remains {figure}, because {old} no longer has its own WAL."]
     return [f"The loss is {figure}. This report is updated once the WAL of {old} is readable."]

@@ -52,6 +52,9 @@ def outage(records: TimedEntries) -> OutageLength:
         # Around a restore, applications are also held back while the server runs.
         if entry.last_worked_s_ago is None or entry.adopted == entry.old_primary:
             return OutageLength()
+        if entry.commits_hang:
+            failed_s = entry.failed_s_ago
+            return OutageLength(failed_s, failed_s, is_open=failed_s is not None)
         return OutageLength(entry.last_worked_s_ago, 0.0, entry.last_worked_s_ago)
     ends = [count for count, (_, entry) in enumerate(records, 1) if entry.ends_outage]
     if not ends:

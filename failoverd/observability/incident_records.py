@@ -20,7 +20,7 @@ from failoverd.text import on_one_line
 Number = int | str
 """The ID of an incident, such as 3, or of an event without a failover, such as `s41`.
 
-An event's ID is `s` followed by the number of its first journal record.
+An event's ID is `s`, or `f` for a fallback, followed by the number of its first journal record.
 """
 
 
@@ -82,6 +82,8 @@ def latest(records: TimedEntries) -> list[Divergence]:
     """Return, for each former primary, the latest measurement of the WAL that only it has."""
     by_node: dict[NodeName, Divergence] = {}
     for _, entry in records:
+        if entry.adopted != entry.old_primary:
+            by_node.pop(NodeName(entry.adopted), None)  # That side was kept.
         if entry.divergence is not None:
             by_node.pop(entry.divergence.against, None)  # An operator has kept that side instead.
             by_node[entry.divergence.node] = entry.divergence

@@ -44,6 +44,7 @@ from failoverd.observability.incident_records import (
     slot_fates,
 )
 from failoverd.observability.incident_summary import (
+    FALLBACK,
     FALSE_ALARM,
     PROMOTED_BY_HAND,
     RESTART_FAILED,
@@ -102,8 +103,8 @@ def _stale_nodes(records: TimedEntries) -> list[str]:
 
 
 WITHOUT_PROCEDURE = frozenset(
-    {FALSE_ALARM, SPLIT_BRAIN, PROMOTED_BY_HAND, UPGRADED, "observed", "refused", *RESTARTS}
-)
+    {FALLBACK, FALSE_ALARM, SPLIT_BRAIN, PROMOTED_BY_HAND, UPGRADED, "observed", "refused"}
+).union(RESTARTS)
 
 
 COMMANDS = 50
@@ -116,6 +117,7 @@ _TITLES = {
     "refused": "Refusal",
     PROMOTED_BY_HAND: "Promotion",
     UPGRADED: "Upgrade",
+    FALLBACK: "Fallback",
     RESTARTED: "Restart",
     STANDBY_RESTARTED: "Restart",
     RESTART_FAILED: "Failed restart",
@@ -218,7 +220,9 @@ def markdown(cluster: str, number: Number, records: TimedEntries, *, full: bool 
 
 def _figures(head: IncidentSummary, records: TimedEntries) -> Iterator[str]:
     began = head["suspected"][:19].replace("T", " ")
-    is_over = head["outcome"] != UNDER_WAY and not is_still_split(records)
+    is_over = head["outcome"] != UNDER_WAY and not (
+        is_still_split(records) or head["fallback_open"]
+    )
     ended = f"ended {head['duration_s']:.1f} s later" if is_over else "has not ended"
     first = records[0][1]
     was_known = first.from_state in (StateName.BLOCKED, StateName.PAUSED)

@@ -12,6 +12,7 @@ from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
 from failoverd.core.reporting.recovery import RestartResult
 from failoverd.core.state.results import ANSWERS, Fenced
 from failoverd.core.state.states import StateName
+from failoverd.journal import records as journal_records
 from failoverd.journal.records import TimedEntries
 from failoverd.observability.documents import IncidentSummary, Takeover
 from failoverd.observability.end_to_end_report import missing_data, with_missing_data
@@ -43,6 +44,9 @@ FALSE_ALARM = "false_alarm"
 UNDER_WAY = "under_way"
 
 
+FALLBACK = "fallback"
+
+
 PROMOTED_BY_HAND, UPGRADED = "promoted_by_hand", "upgraded"
 
 
@@ -65,7 +69,10 @@ def outcome(records: TimedEntries) -> str:
     - `upgraded`: `setup` has admitted a new major version.
     - A value in `RESTARTS`: failoverd restarted a server, or tried to.
     - `false_alarm`: the primary was suspected of failing, but recovered.
+    - `fallback`: commits went on without protection, and may still do so.
     """
+    if records[0][1].answer == journal_records.FALLBACK:
+        return FALLBACK
     if is_split(records):
         return SPLIT_BRAIN
     if adoption := adoption_of(records):
@@ -106,6 +113,8 @@ def summary(cluster: str, number: Number, records: TimedEntries) -> IncidentSumm
     own_text = " ".join(result.sentence for result in restarts) or _split_brain_text(records)
     if ended.upgraded_to:
         own_text = f"{ended.adopted} was upgraded to PostgreSQL {ended.upgraded_to}."
+    if is_fallback := outcome(records) == FALLBACK:
+        own_text = " ".join(dict.fromkeys(e.sentence for _, e in records if not e.ends_fallback))
     block = _lasting_block(records)
     ended = block or ended
     diverged = latest(records) if is_split(records) else []
@@ -119,6 +128,8 @@ def summary(cluster: str, number: Number, records: TimedEntries) -> IncidentSumm
         "cluster": cluster,
         "outcome": outcome(records),
         "blocked": block is not None,
+        "promoted_node": ended.promoted_node,
+        "fallback_open": is_fallback and not ended.ends_fallback,
         "trigger": str(decided.trigger),
         "diagnosis": Diagnosis.SYNC_BLOCKED if first.ends_commit_wait else decided.diagnosis,
         "switch_fired": decided.switch_fired,
@@ -175,16 +186,18 @@ def _takeover(records: TimedEntries) -> Takeover:
     election, loss, length = last_election(records), last_loss(records), outage(records)
     fenced = (entry.runs for _, entry in records if entry.answer == ANSWERS[Fenced] and entry.runs)
     old = old_primary_of(records) or next((runs[0].node for runs in fenced), None)
-    counted = final_divergence(records, old)
+    new = election.candidate if election and confirmed is not None else None
+    if (adoption := adoption_of(records)) and not adoption[1].upgraded_to:
+        new = NodeName(adoption[1].adopted)
+    counted = final_divergence(records, old) if new or is_split(records) else None
+    given_up = latest(records) if is_split(records) else filter(None, [counted])
     commits = counted.commits if counted else None  # A lower bound if the loss is not verified.
     if loss and counted and commits and not loss.proven:
         # After a restore, the estimate covers only the history that was kept.
         loss = replace(loss, lost_bytes=max(loss.lost_bytes, counted.wal_bytes))
-    new = election.candidate if election and confirmed is not None else None
-    adoption = adoption_of(records)
     return {
         "old_primary": old,
-        "new_primary": adoption[1].adopted if adoption and not adoption[1].upgraded_to else new,
+        "new_primary": new,
         "outage_s": length.measured_s,
         "outage_min_s": length.min_s,
         "outage_max_s": length.max_s,
@@ -192,6 +205,7 @@ def _takeover(records: TimedEntries) -> Takeover:
         "outage_open": length.is_open,
         "lost_bytes": None if loss is None else loss.lost_bytes,
         "lost_commits": commits if commits or loss is None or not loss.unverified else None,
+        "waiting_commits": sum(side.waiting_commits for side in given_up),
         "loss_proven": loss is not None and loss.proven,
         "loss_unverified": "" if loss is None else loss.unverified,
         "loss_is_minimum": loss is not None and loss.least_bytes is not None,

@@ -76,6 +76,12 @@ def _restore_text(incident: IncidentSummary) -> str:
     return "{old} was restored" + doubt
 
 
+def _fallback_text(incident: IncidentSummary) -> str:
+    if incident.get("fallback_open"):
+        return "commits are unprotected"
+    return f"commits were unprotected for {_seconds(incident['duration_s'])}"
+
+
 def what_happened(incident: IncidentSummary) -> str:
     """Summarize an incident in a sentence or two."""
     if incident["outcome"] == "promoted_by_hand":
@@ -85,6 +91,8 @@ def what_happened(incident: IncidentSummary) -> str:
             f"{incident['new_primary']} was promoted by hand or by another program, and replaced"
             f" {incident['old_primary']}."
         )
+    if incident["outcome"] == "fallback":
+        return f"{capital(_fallback_text(incident))}. {incident['statement']}"
     if incident["new_primary"]:
         begins_with_node = incident["trigger"] == "switchover" or incident["diagnosis"] != WELL
         begins_with_node = begins_with_node and not incident.get("abandoned_hold")
@@ -202,6 +210,10 @@ def history_row(incident: IncidentSummary) -> tuple[str, ...]:
         ended = "{old} could not be monitored"  # Its clients may have been refused as well.
     if incident["outcome"] == "false_alarm" and incident["diagnosis"] == "half_hung":
         ended = "{old} did not accept new sessions"
+    if incident["outcome"] in ("reverted", "refused") and (node := incident.get("promoted_node")):
+        ended = f"{{cause}}, and {node} was promoted by hand but not adopted"
+    if incident["outcome"] == "fallback":
+        ended = f"fallback: {_fallback_text(incident)}"
     ended = "blocked: {cause}" if incident.get("blocked") else ended
     if incident["outcome"] == "promoted_by_hand" and new == old:
         ended = _restore_text(incident)
@@ -250,7 +262,7 @@ def _lost_wal_text(incident: IncidentSummary) -> str:
         # Some role or database skips the wait, so acknowledged commits may be missing.
         return f"{figure if lost else 'unknown'}, but no synchronous commit"
     if commits := incident.get("lost_commits"):
-        return f"{'at least ' if incident.get('loss_unverified') else ''}{_commits(commits)}"
+        return _count_text(incident, commits, is_exact=not incident.get("loss_unverified"))
     if proven:
         return size(lost) if lost else "nothing"
     unknown = "none known" if incident.get("loss_unverified") else "unknown"
@@ -265,7 +277,19 @@ def _diverged_text(incident: IncidentSummary) -> str:
     commits, exact = incident.get("diverged_commits"), incident.get("diverged_commits_exact")
     if not commits:
         return "nothing" if exact else "unknown"
-    return f"{'' if exact else 'at least '}{_commits(commits)}"
+    return _count_text(incident, commits, is_exact=bool(exact))
+
+
+def _count_text(incident: IncidentSummary, commits: int, *, is_exact: bool) -> str:
+    """Format a number of commits that were given up, without those that were still waiting."""
+    waiting = incident.get("waiting_commits", 0)
+    if not waiting:
+        return f"{'' if is_exact else 'at least '}{_commits(commits)}"
+    if is_exact:
+        lost = f"at most {_commits(commits - waiting)}" if commits > waiting else "nothing"
+    else:
+        lost = "unknown" if commits > waiting else "none known"
+    return f"{lost}, apart from {waiting} unacknowledged"
 
 
 def _commits(count: int) -> str:

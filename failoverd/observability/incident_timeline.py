@@ -11,7 +11,7 @@ from failoverd.core.reporting.lock_wait import lock_wait_text
 from failoverd.core.state import results
 from failoverd.core.state.results import ANSWERS
 from failoverd.core.state.states import StateName
-from failoverd.journal.records import COMMITS_RESUMED, TimedEntries
+from failoverd.journal.records import COMMITS_RESUMED, FALLBACK, TimedEntries
 from failoverd.observability.documents import Milestone
 from failoverd.observability.incident_text import what_happened_to
 from failoverd.text import on_one_line, size
@@ -25,6 +25,7 @@ _RESULTS_QUOTED = frozenset(
         ANSWERS[results.Rejoined],
         ANSWERS[results.LossMeasured],
         COMMITS_RESUMED,
+        FALLBACK,
     }
 )
 
@@ -55,13 +56,13 @@ def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iter
     moved = entry.from_state is not entry.to_state
     if entry.command and not first:
         yield on_one_line(entry.command)
+    if entry.promoted_node:
+        yield f"{entry.promoted_node} was found promoted by hand or by another program"
     if entry.adopted:
-        is_restored = entry.adopted == entry.old_primary and not entry.upgraded_to
-        news = "has a new history" if is_restored else "is recognized as the primary"
-        yield f"{entry.adopted} {news}"
+        yield from _adoption_milestones(entry)
     elif entry.restarts:
         yield from (on_one_line(result.sentence) for result in entry.restarts)
-    elif first and entry.to_state is StateName.SUSPECT:
+    elif first and entry.to_state is StateName.SUSPECT and entry.answer != FALLBACK:
         yield f"{old} does not respond normally"
     elif first or (moved and entry.to_state in _STATES_WITH_REASON):
         yield on_one_line(entry.statement)
@@ -73,14 +74,15 @@ def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iter
             lacks_data=entry.lacks_data_directory,
         )
         yield f"Failover started: {cause}"
+    elif entry.answer == ANSWERS[results.Promoted] and entry.promoted_node == new:
+        pass  # The action has only prepared a node that was already promoted.
     elif entry.answer in _STEP_TEXTS:
         yield _STEP_TEXTS[entry.answer].format(old=old, new=new) + on_one_line(entry.archive_note)
     elif entry.answer == ANSWERS[results.Salvaged] and entry.salvaged_bytes:
         source = KEEPER if entry.keeper_bytes else old
         yield f"Copied {size(entry.salvaged_bytes)} of WAL from {source}"
     elif entry.answer == ANSWERS[results.Confirmed]:
-        waits = ", but commits wait for a synchronous standby" if entry.commits_hang else ""
-        yield f"{new} accepts writes{waits}"
+        yield _accepts_writes(entry, new)
     elif entry.answer == ANSWERS[results.Redirected]:
         yield f"Applications are redirected to {new}" + (
             f" by {entry.target}" if entry.target else ""
@@ -91,6 +93,19 @@ def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iter
     ):
         yield on_one_line(entry.sentence)
     yield from _further_milestones(entry, old)
+
+
+def _adoption_milestones(entry: JournalEntry) -> Iterator[str]:
+    is_restored = entry.adopted == entry.old_primary and not entry.upgraded_to
+    news = "has a new history" if is_restored else "is recognized as the primary"
+    yield f"{entry.adopted} {news}"
+    if entry.answer == ANSWERS[results.Confirmed]:
+        yield _accepts_writes(entry, entry.adopted)
+
+
+def _accepts_writes(entry: JournalEntry, new: str) -> str:
+    waits = ", but commits wait for a synchronous standby" if entry.commits_hang else ""
+    return f"{new} accepts writes{waits}"
 
 
 def _further_milestones(entry: JournalEntry, old: str) -> Iterator[str]:

@@ -98,6 +98,14 @@ def after_releasing_commits(memory: Memory) -> Memory:
     return replace(memory, outage=None) if only_hangs else memory
 
 
+def inherited_outage(memory: Memory, now: Instant) -> Outage | None:
+    """Return what remains of an outage under a new primary that has not been seen to commit."""
+    outage = memory.outage
+    if outage is None or (outage.failed_by is None and outage.hangs_since is None):
+        return None
+    return Outage(outage.last_worked, hangs_since=now)
+
+
 def _while_failing(
     before: Memory, memory: Memory, primary: NodeReport, diagnosis: Diagnosis, policy: Policy
 ) -> Outage:
@@ -125,8 +133,9 @@ def _while_failing(
     has_gap = is_gap(last_worked, failed_by, policy)
     if known is not None and known.failed_by is not None and known.has_gap:
         failed_by, has_gap = max(failed_by, known.failed_by), True
-    if known is not None and known.hangs_since is not None and not has_gap:
-        last_worked, failed_by = known.last_worked, known.hangs_since
+    if known is not None and known.hangs_since is not None:
+        last_worked, failed_by = known.last_worked, failed_by if has_gap else known.hangs_since
+        has_gap = has_gap or is_gap(last_worked, failed_by, policy)
     return Outage(last_worked, failed_by, primary.began_at, has_gap)
 
 

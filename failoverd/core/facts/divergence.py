@@ -53,10 +53,17 @@ class Divergence:
     first_commit: str = ""
     last_commit: str = ""
     """The time of the last diverged commit as pg_waldump prints it, or "" if there is none."""
+    waiting_commits: int = stored(0, added=True)
+    """How many of the commits still waited for a receiver. Only journal entries have this."""
 
     @property
     def is_final(self) -> bool:
         return self.complete and not self.running
+
+    @property
+    def has_finished_commits(self) -> bool:
+        """Whether a client may have been told that one of the counted commits succeeded."""
+        return self.commits > self.waiting_commits
 
     @property
     def sentence(self) -> str:
@@ -72,10 +79,12 @@ class Divergence:
             )
         when = f" (the last at {self.last_commit})" if self.last_commit and not self.running else ""
         noun = "transaction" if self.commits == 1 else "transactions"
+        waiting = f"; {self.waiting_commits} of them still waited for a receiver, unacknowledged"
         return (
             f"{self.node} has {at_least}{self.commits} {noun}{when} and"
             f" {at_least}{size(self.wal_bytes)} of"
             f" WAL that {self.against} lacks, starting at {self.fork}{running}"
+            f"{waiting if self.waiting_commits else ''}"
         )
 
 

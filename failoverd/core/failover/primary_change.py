@@ -13,6 +13,7 @@ from failoverd.core.diagnosis.consumer_slots import (
 )
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.diagnosis.memory import Memory, without_process_fields
+from failoverd.core.diagnosis.outage import inherited_outage
 from failoverd.core.diagnosis.restored_primary import forks_after_adopting
 from failoverd.core.diagnosis.standby_history import forks_after_promotion
 from failoverd.core.diagnosis.streaming import streams_on
@@ -67,10 +68,12 @@ def after_promotion(
         if proof is not None and proof.kind is ProofKind.VOUCHED:
             jobs[old] = NodeJob(Job.OWED_GUARD, machine.epoch, told=True)
     jobs[primary] = NodeJob(Job.EQUIPPING, machine.epoch)
+    is_blocked = state.confirmed.sync_blocked
     memory = replace(
         without_process_fields(with_gaps_of_consumers(machine.memory, machine.view.nodes)),
         primary=primary,
         primary_since=now.monotonic,
+        outage=inherited_outage(machine.memory, now.monotonic) if is_blocked else None,
         timeline=state.confirmed.timeline,
         maintenance=maintenance,
         forked=forked,
@@ -228,6 +231,7 @@ def with_primary(machine: Machine, name: NodeName, timeline: Timeline, since: In
         without_process_fields(previous),
         primary=name,
         primary_since=since,
+        outage=inherited_outage(previous, since) if since and name != previous.primary else None,
         timeline=timeline,
         history=None,
         restore=None,

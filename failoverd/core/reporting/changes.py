@@ -28,6 +28,7 @@ from failoverd.core.reconcile.dead_man import MAX_DISARM_ATTEMPTS
 from failoverd.core.reconcile.logical_slots import has_failover_slots
 from failoverd.core.reporting.change_table import UNWORDED, ChangeTable, LogLevel, StepFacts
 from failoverd.core.reporting.event_sentences import event_message
+from failoverd.core.reporting.fallback_causes import fallback_cause
 from failoverd.core.reporting.journal_entry import EntryKind
 from failoverd.core.reporting.lock_wait import lock_wait_text, new_lock_wait
 from failoverd.core.reporting.message import Message
@@ -409,20 +410,13 @@ def synchronous_standbys(step: StepFacts) -> Messages:
 
 @TABLE.row(EntryKind.INTEGRITY, rank=55, level=LogLevel.WARNING)
 def start_of_fallback(step: StepFacts) -> Messages:
-    """Report that commits go on without protection, unless an operator has asked for that."""
-    before, after = step.before, step.after
-    if before.fallback is not None or after.fallback is None or after.relaxed is not None:
+    """Report each cause of a fallback, unless an operator has asked for one."""
+    after = step.after
+    cause = fallback_cause(step.before, step.event, after, step.policy)
+    if not cause or after.relaxed is not None:
         return
-    primary = after.memory.primary
-    if isinstance(after.state, states.Promoting):
-        primary = after.state.candidate
-        cause = f"No standby or keeper is left to acknowledge the commits of {primary}."
-    elif before.memory.keep_from is not None and after.memory.keep_from is None:
-        cause = "The keeper cannot hold all the WAL that the standbys lack."
-    elif isinstance(step.event, events.DaemonStops):
-        cause = "Commits stop waiting for the keeper, because failoverd is stopping."
-    else:
-        cause = "Too few standbys or keepers acknowledge commits in time."
+    state = after.state
+    primary = state.candidate if isinstance(state, states.Promoting) else after.memory.primary
     needed = f"a failover needs the disk of {primary} or an operator's command"
     yield f"{cause} Until a standby has caught up, {needed}."
 
@@ -437,8 +431,8 @@ def end_of_fallback(step: StepFacts) -> Messages:
 @TABLE.row(EntryKind.SYNCHRONOUS, rank=98, level=LogLevel.WARNING)
 def end_of_commit_wait(step: StepFacts) -> Messages:
     if wait := ended_commit_wait(step.before.memory, step.after.memory):
-        primary, waited = step.after.memory.primary, span(wait.lasted_s)
-        yield f"Commits on {primary} waited for synchronous replication for at least {waited}."
+        waited = f"for at least {span(wait.lasted_s)}" if wait.lasted_s else "briefly"
+        yield f"Commits on {step.after.memory.primary} waited for synchronous replication {waited}."
 
 
 def _level_of_slots(step: StepFacts) -> LogLevel:

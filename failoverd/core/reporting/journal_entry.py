@@ -165,6 +165,11 @@ class JournalEntry:
     """Whether that promotion chose its timeline without an answer from the archive."""
     lock_wait: LockWait | None = stored(None, added=True)
     """What the primary's logins wait for, if this entry is the first to name it."""
+    fallback_cause: str = stored("", added=True)
+    """Why commits lose protection, if this entry begins a fallback or adds a cause to one."""
+    ends_fallback: bool = stored(False, added=True)
+    promoted_node: NodeName | None = stored(None, added=True)
+    """The node that someone else has promoted, if this entry is about replacing the primary."""
 
     @property
     def statement(self) -> str:
@@ -174,6 +179,8 @@ class JournalEntry:
     @property
     def adopted(self) -> str:
         """The node that someone else has made the primary, if this entry records that."""
+        if self.outcome is IncidentOutcome.SUCCEEDED:
+            return self.promoted_node or ""
         return self.target if self.answer == ADOPTED else ""
 
     @property

@@ -9,8 +9,10 @@ from failoverd.core.diagnosis.commit_wait import ended_commit_wait
 from failoverd.core.diagnosis.diagnosis import Diagnosis, diagnose, was_stopped_by_switch
 from failoverd.core.diagnosis.memory import Outage
 from failoverd.core.diagnosis.outage import is_gap
+from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.values import Instant, NodeName
+from failoverd.core.failover.adoption import promoted_node
 from failoverd.core.failover.slot_fates import left_behind, slot_fates
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.split_brain import stale_writers
@@ -18,10 +20,11 @@ from failoverd.core.reporting.change_table import Change, StepFacts
 from failoverd.core.reporting.changes import as_judged, was_restarted_while_away
 from failoverd.core.reporting.durable_change import DURABLE_MEMORY, learnt_text
 from failoverd.core.reporting.event_sentences import event_text
+from failoverd.core.reporting.fallback_causes import fallback_cause
 from failoverd.core.reporting.journal_entry import ADOPTED, EntryKind, IncidentOutcome, JournalEntry
 from failoverd.core.reporting.lock_wait import new_lock_wait
 from failoverd.core.reporting.observation_lines import observation_lines
-from failoverd.core.reporting.outage import lacks_synchronous_standbys
+from failoverd.core.reporting.outage import lacks_receivers, lacks_synchronous_standbys
 from failoverd.core.reporting.recovery import hold_of, restart_results
 from failoverd.core.reporting.step_incident import (
     became_due_in_passive_mode,
@@ -80,7 +83,9 @@ def build_entry(step: StepFacts, kind: EntryKind, changes: Sequence[Change]) -> 
         server_log=() if confirmed is None else confirmed.server_log,
         server_log_unreadable="" if confirmed is None else confirmed.server_log_unreadable,
         split=number is not None and number in (before.split_brain, after.split_brain),
-        divergence=result.divergence if isinstance(result, results.DivergenceMeasured) else None,
+        divergence=_with_waiting_commits(result.divergence, after)
+        if isinstance(result, results.DivergenceMeasured)
+        else None,
         observations=_observation_lines(before, after),
         old_primary=_old_primary(before, after, outcome),
         old_primary_hold=hold_of(after, before.memory.primary) if succeeded else None,
@@ -90,6 +95,9 @@ def build_entry(step: StepFacts, kind: EntryKind, changes: Sequence[Change]) -> 
         archive_note="" if promoted is None else promoted.archive_note,
         may_reuse_timeline=promoted is not None and promoted.may_reuse_timeline,
         lock_wait=new_lock_wait(before, after),
+        fallback_cause=fallback_cause(before, event, after, policy),
+        ends_fallback=before.fallback is not None and after.fallback is None,
+        promoted_node=_promoted_node(after, outcome),
         restarts=restart_results(before, after),
         switch_fired=before.incident is None
         and after.incident is not None
@@ -111,19 +119,32 @@ def build_entry(step: StepFacts, kind: EntryKind, changes: Sequence[Change]) -> 
         entry = replace(entry, upgraded_to=after.memory.version // 10_000)
     has_changed = new != old or entry.upgraded_to or _is_restore_news(before, after)
     if old and new and has_changed and not succeeded:
-        entry = replace(entry, answer=ADOPTED, target=new, old_primary=old)
+        hangs = entry.commits_hang or lacks_receivers(before.view.server(new))
+        entry = replace(entry, answer=ADOPTED, target=new, old_primary=old, commits_hang=hangs)
         if new == old and after.memory.restore and after.memory.restore.was_announced:
             entry = replace(entry, is_announced_restore=True)
-    elif before.incident and before.incident.adopted == new and _ends_redirect(before, after):
-        entry = replace(entry, answer=ADOPTED, target=before.incident.adopted or "")
     entry = _with_outage(entry, before, after, policy)
     if was_restarted_while_away(before, after) and not entry.adopted:
         return _with_unseen_outage(entry, before, after)
     return replace(entry, down_s_ago=0.0) if _was_restarted_unseen(before, after) else entry
 
 
-def _ends_redirect(before: Machine, after: Machine) -> bool:
-    return before.is_redirecting and not after.is_redirecting
+def _promoted_node(after: Machine, outcome: IncidentOutcome | None) -> NodeName | None:
+    """Return the node that someone else has promoted, if a failover or its refusal is about it."""
+    adopted = None if after.incident is None else after.incident.adopted
+    if outcome is IncidentOutcome.SUCCEEDED:
+        return adopted if adopted == after.memory.primary else None
+    is_concerned = outcome or after.incident or isinstance(after.state, states.Suspect)
+    node = (promoted_node(after) or adopted) if is_concerned else None
+    return None if node == after.memory.primary else node
+
+
+def _with_waiting_commits(divergence: Divergence, machine: Machine) -> Divergence:
+    """Add how many of a node's commits waited without any receiver when it was last seen."""
+    server = machine.view.report(divergence.node).last_server
+    if server is None or not lacks_receivers(server):
+        return divergence
+    return replace(divergence, waiting_commits=min(server.sync_waiters, divergence.commits))
 
 
 def _was_restarted_unseen(before: Machine, after: Machine) -> bool:
@@ -187,10 +208,12 @@ def _with_outage(
     if outage := ended_outage(before, after):
         now = after.primary_report.held.ended_at
         has_gap = outage.has_gap or is_gap(outage.last_failed, now, policy)
+        # Only a commit that is seen to wait prolongs the outage. A later wait is listed by itself.
+        entry = replace(entry, commits_hang=after.diagnosis is Diagnosis.SYNC_BLOCKED)
     elif before.incident is None and after.incident and (outage := after.memory.outage):
         now, has_gap = after.entered_at, outage.has_gap
         outage = replace(outage, last_failed=None)
-    elif entry.adopted and (outage := before.memory.outage):
+    elif entry.answer == ADOPTED and (outage := before.memory.outage):
         seen = (m.view.report(NodeName(entry.adopted)).held.ended_at for m in (before, after))
         now, has_gap, outage = max(seen), True, replace(outage, last_failed=None)
     elif after.incident is None and (wait := ended_commit_wait(before.memory, after.memory)):

@@ -244,8 +244,8 @@ def _loss_notice(
 ) -> dict[str, Any] | None:
     """Return a notification if the entry confirms that an earlier incident has lost data."""
     loss, diverged = entry.loss, entry.divergence
-    is_given_up = diverged is not None and diverged.node != after.memory.primary
-    if diverged is not None and is_given_up and diverged.commits and not diverged.running:
+    is_given_up = diverged and diverged.node != after.memory.primary and not diverged.running
+    if diverged is not None and is_given_up and diverged.has_finished_commits:
         what = diverged.sentence
     elif entry.of_incident and loss and loss.lost_bytes and (loss.proven or loss.unverified):
         what = loss.sentence  # A measurement that is not verified is still a lower bound.

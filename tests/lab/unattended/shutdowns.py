@@ -36,8 +36,9 @@ def silence_shutdown(server: PoweredServer) -> None:
 
 
 def incidents(cluster: InstalledCluster) -> list[dict[str, Any]]:
-    """Return the history, newest first."""
-    return json.loads(cluster.monitor.failoverd("history", "--json").stdout)
+    """Return the history without its fallbacks, newest first."""
+    rows = json.loads(cluster.monitor.failoverd("history", "--json").stdout)
+    return [row for row in rows if row["outcome"] != "fallback"]
 
 
 def wait_until_booted(cluster: InstalledCluster, *hosts: PoweredHost) -> None:

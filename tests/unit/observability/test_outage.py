@@ -480,9 +480,9 @@ async def test_outage_is_no_false_alarm_if_the_primary_starts_slowly_after_unfen
     cluster = after_crash("refused").told(OperatorUnfences("ann", PG1))
     crashed(cluster.answered(Unfence, Unfenced(WORDS)), 1).sees(healthy(), streaming())
     journal = await cluster.written_to(tmp_path)
-    row = Incidents(journal).listed("main")[0]
+    (row,) = Incidents(journal).listed("main")
     journal.close()
-    assert history_row(row)[1:5] == ("writes were down on pg1", "", "", "4.0 s")
+    assert history_row(row)[1:5] == ("no failover was possible: pg1 crashed", "", "", "4.0 s")
 
 
 def test_outage_of_a_switchover_includes_the_pause_and_the_redirect():

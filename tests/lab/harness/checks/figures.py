@@ -34,7 +34,7 @@ def reports_since(cluster: InstalledCluster, since: float) -> list[Report]:
     return [
         json.loads(cluster.monitor.failoverd("report", str(row["id"]), "--json").stdout)
         for row in reversed(rows)
-        if _time(row["began"]) > since
+        if _time(row["began"]) > since and row["outcome"] != "fallback"
     ]
 
 
