@@ -57,7 +57,6 @@ def dropped_bytes(machine: Machine, policy: Policy) -> int | None:
     positions, standbys = _on_standbys(machine, policy), standbys_served_by_keeper(machine, policy)
     if primary is not None:
         positions += filter(None, (last_position(machine, primary, node) for node in standbys))
-    positions = positions or [*filter(None, map(machine.memory.flushed.get, standbys))]
     return max(0, wal.start - max(positions)) if wal and positions else None
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
+from failoverd.core.facts.cluster import Slot
 from failoverd.core.facts.evidence import WalLoss
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.facts.values import Lsn, WallTime
@@ -96,14 +97,15 @@ def caught_up(pair, end=HERE + 201 * MB):
 
 
 def test_keeper_line_counts_the_wal_that_was_dropped(pair):
+    slot = Slot(PG2, active=False, wal_status="reserved", retained_bytes=201 * MB)
+    dropping(pair).runs(1, has_standby=False, slots=(slot,))
     assert (
         "201 MB not on a standby (it holds only the last 10 MB), 128 MB used, dropping its oldest"
-    ) in " ".join(dropping(pair).screen.split())
+    ) in " ".join(pair.screen.split())
 
 
 def test_keeper_line_gives_a_lower_bound_if_no_standby_was_seen(pair):
-    machine = dropping(pair).machine
-    pair.machine = replace(machine, memory=replace(machine.memory, flushed={}))
+    dropping(pair)
     assert "at least 10 MB not on a standby" in " ".join(pair.screen.split())
 
 
