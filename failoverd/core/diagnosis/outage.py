@@ -66,7 +66,7 @@ def track_outage(
     if not accepts_no_writes(diagnosis, memory):
         if diagnosis is Diagnosis.BUSY and waits_without_receiver(primary):
             return _hang_on_full_server(before, primary.began_at, policy)
-        outage = known or Outage(before.primary_lsn_at)
+        outage = known or Outage(_last_worked(before))
         return _out_of_sight(outage, primary, policy) if diagnosis in _OUT_OF_SIGHT else outage
     outage = _while_failing(before, memory, primary, diagnosis, policy)
     if memory.is_stalled and memory.commit_stall is not None and diagnosis not in GONE:
@@ -79,6 +79,11 @@ def track_outage(
         has_gap = outage.has_gap or was_stopped_by_switch(primary, diagnosis)
         return replace(outage, is_only_unreachable=False, down_by=primary.began_at, has_gap=has_gap)
     return replace(outage, is_only_unreachable=known.is_only_unreachable, down_by=known.down_by)
+
+
+def _last_worked(memory: Memory) -> Instant | None:
+    """Return the time of the primary's last good probe, or else of its confirmation."""
+    return memory.primary_lsn_at or memory.primary_since or None
 
 
 def _since_stall_began(outage: Outage, stall: CommitStall, policy: Policy) -> Outage:
@@ -170,7 +175,7 @@ def _start(
 ) -> tuple[Instant | None, Instant]:
     """Return when a primary that no longer answers last worked, and by when it had failed."""
     poll_s = policy.interval_s + policy.timeout_s
-    worked, alive, doubt = memory.primary_lsn_at, memory.last_alive_at, memory.doubt
+    worked, alive, doubt = _last_worked(memory), memory.last_alive_at, memory.doubt
     if doubt is None or alive is None:
         return worked, now
     if alive > doubt.since:  # Others heard from it after our probes had begun to fail.

@@ -235,10 +235,17 @@ async def test_second_incident_includes_the_outage_that_the_first_did_not_end(pa
 
 
 async def test_outage_of_a_failover_whose_commits_hung_is_part_of_the_next(pair, history):
+    pair.keeps_seeing(gone(), gone(), polls=10)
     adopted(pair, replace(CONFIRMED, sync_blocked=True)).answered(Redirect, NOTHING)
     pair.keeps_seeing(STOPPED, dead(), polls=2).sees(STOPPED, promoted_by_hand())
     rows, _ = await history(pair)
-    assert rows[-1][4].endswith(" 6.0 s")
+    assert rows[-1][4] == "at most 16.0 s"
+
+
+async def test_outage_of_a_primary_that_is_lost_before_its_first_probe_has_a_maximum(pair, history):
+    adopted(pair).answered(Redirect, NOTHING).keeps_seeing(gone(), gone(), polls=15)
+    rows, _ = await history(pair.sees(gone(), dead()).sees(gone(), promoted_by_hand()))
+    assert rows[-1][4] == "at most 17.0 s"
 
 
 async def test_outage_keeps_its_maximum_if_no_commit_waits_for_the_missing_receivers(pair, history):
