@@ -27,11 +27,13 @@ def track_commit_wait(memory: Memory, primary: ServerFacts, policy: Policy) -> C
     if wait is None or (wait.commit != commit and has_receiver):
         wait = CommitWait(commit, memory.primary_lsn_at, now, now)
     wait = replace(wait, commit=commit, seen_at=now)
-    if wait.is_certain or wait.lasted_s < _usual_wait_s(memory, primary, wait, policy):
-        return wait
     began = Instant(now - primary.waiting_s)
-    if began < wait.since and is_gap(wait.began_after, wait.since, policy):
-        # It began unseen. Earlier commits may have waited too, so only a lower bound is known.
+    began_unseen = began < wait.since and is_gap(wait.began_after, wait.since, policy)
+    # A single old statement may merely have been slow, so its age alone shows no wait.
+    waited_s = primary.waiting_s if began_unseen and primary.sync_waiters > 1 else wait.lasted_s
+    if wait.is_certain or waited_s < _usual_wait_s(memory, primary, wait, policy):
+        return wait
+    if began_unseen:  # Earlier commits may have waited too, so only a lower bound is known.
         wait = replace(wait, began_after=None, since=began)
     return replace(wait, is_certain=True)
 

@@ -254,9 +254,11 @@ async def test_outage_keeps_its_maximum_if_no_commit_waits_for_the_missing_recei
     assert row[4] == "at most 20.0 s"
 
 
-async def test_wait_that_began_while_the_daemon_was_away_is_dated_by_the_server(history):
+@pytest.mark.parametrize(("rows", "waiters"), [((), 1), ((standby_row(),), 2)])
+async def test_wait_that_began_unseen_is_dated_by_the_server(history, rows, waiters):
     pair = Pair().runs().restarted(away_s=60)
-    pair.runs(1, REFUSED, has_standby=False, sync_waiters=1, waiting_xid=7, waiting_s=35.0)
+    waiting = {"sync_waiters": waiters, "waiting_xid": 7, "waiting_s": 35.0}
+    pair.runs(1, REFUSED, has_standby=False, senders=rows, **waiting)
     (row,), _ = await history(pair.runs(2, keeper(), has_standby=False))
     assert (row[1], row[4]) == (
         "commits on pg1 waited for synchronous replication",
