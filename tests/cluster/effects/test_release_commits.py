@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import signal
 
 import pytest
 
@@ -26,7 +25,7 @@ RELEASERS = "select count(*) from pg_locks where locktype = 'advisory'"
 
 @pytest.fixture(params=servers.each_major())
 def primary(request, installations):
-    with servers.cluster(installations(request.param)) as cluster:
+    with servers.cluster(installations(request.param), max_prepared_transactions="2") as cluster:
         postgres.sql(cluster.pg1, "create table orders ()")
         require(cluster.pg1, "absent")
         yield cluster.pg1
@@ -34,22 +33,19 @@ def primary(request, installations):
 
 @contextlib.contextmanager
 def busy_checkpointer(server):
-    """Suspend the checkpointer in the middle of an immediate checkpoint."""
-    pid = int(postgres.sql(server, f"select pid {CHECKPOINTER}"))
-
-    def is_caught():
-        os.kill(pid, signal.SIGSTOP)
-        if postgres.sql(server, f"select wait_event {CHECKPOINTER}") != "CheckpointerMain":
-            return True
-        os.kill(pid, signal.SIGCONT)
-        return False
-
-    try:
-        with session(server, "do 'begin for n in 1..500 loop checkpoint; end loop; end'"):
-            servers.wait_until(is_caught, "a checkpoint")
+    """Block an immediate checkpoint where it saves a prepared transaction, by means of a pipe."""
+    postgres.sql(server, "set synchronous_commit = local; begin; prepare transaction 'pipe'")
+    xid = int(postgres.sql(server, "select transaction from pg_prepared_xacts where gid = 'pipe'"))
+    digits = 16 if server.binaries.major >= 17 else 8
+    pipe = server.data_dir / "pg_twophase" / f"{xid:0{digits}X}"
+    os.mkfifo(pipe)
+    pipe.chmod(0o666)
+    is_idle = f"select wait_event = 'CheckpointerMain' {CHECKPOINTER}"
+    with session(server, "checkpoint"):
+        servers.wait_until(lambda: postgres.sql(server, is_idle) != "t", "a checkpoint")
         yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
+        assert postgres.sql(server, is_idle) != "t"
+        assert pipe.read_bytes()
 
 
 async def set_names(server, names):
