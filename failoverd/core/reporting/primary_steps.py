@@ -236,6 +236,8 @@ def started_again(plan: StepPlan, risk: str = "") -> StepPlan:
     unseen = unseen_nodes(machine, plan.policy)
     if unseen:
         risk = f"{risk} This gives up any commits that only {' or '.join(unseen)} has.".strip()
+    if followers := " or ".join(machine.on_later_timeline):
+        risk = f"{risk} This gives up the acknowledged commits that only {followers} has.".strip()
     for node in unseen:
         condition = "stays stopped" if down_facts(machine, node) else "is off, or is a standby"
         step = NextStep(Action.KEEP_OFF, f"Make sure that {node} {condition}.", node)

@@ -201,9 +201,10 @@ def without_unfenced_successors(plan: StepPlan) -> StepPlan:
         if machine.view.report(node).host.look.ok and plan.accepts(events.OperatorFences("", node)):
             plan = _fenced(plan, obstacle, node, _instead_of_stopping(plan, node))
         else:
-            plan = confirm_off(
-                plan, obstacle, node, f"This gives up the commits that only {node} has."
-            )
+            risk = f"This gives up the commits that only {node} has."
+            plan = confirm_off(plan, obstacle, node, risk)
+            if machine.on_later_timeline:  # That standby may have acknowledged the node's commits.
+                plan = with_return_first(plan, node)
     return plan
 
 

@@ -145,3 +145,14 @@ def test_size_for_a_fenced_node_is_still_accepted_once_it_runs_as_a_standby(writ
     daemon.machine = daemon.machine.with_job(PG2, replace(job, told=True))
     assert way_out_of(lasting(daemon, gone(), standby)).steps[-1].command == confirm.command
     assert command_refusal(daemon.machine, confirm.event, daemon.policy) is None
+
+
+def test_steps_name_the_commits_of_a_standby_that_followed_a_lost_promoted_node():
+    on_new_timeline = {"wal_timeline": Timeline(2), "wal_history": FORKED_HERE}
+    follower = on_host(cut_off(-9000, timeline=2), guard=Guard.FOREIGN, **on_new_timeline)
+    daemon = watching(replace(TRIO, synchronous_managed=True)).told(events.OperatorPause("ann"))
+    lasting(lasting(daemon, STOPPED, promoted_by_hand(), follower), STOPPED, gone(), follower)
+    way = way_out_of(lasting(daemon.told(events.OperatorResume("ann")), STOPPED, gone(), follower))
+    assert way.advice.startswith("First try to bring back pg2")
+    assert way.steps[-1].command == "failoverd unfence pg1"
+    assert "the acknowledged commits that only pg3 has" in way.steps[-1].risk
