@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from failoverd.core.diagnosis.calibration import update_calibrations
 from failoverd.core.diagnosis.commit_wait import track_commit_wait
 from failoverd.core.diagnosis.memory import Memory
@@ -12,11 +10,10 @@ from failoverd.core.diagnosis.replay import update_replays
 from failoverd.core.diagnosis.signs_of_life import count_round
 from failoverd.core.diagnosis.streaming import has_missed_failover
 from failoverd.core.diagnosis.wal_rate import mean_wal_rate, peak_wal_rate, recent_wal_rates
-from failoverd.core.facts.cluster import ClusterView, NodeReport, ServerFacts, Slot
+from failoverd.core.facts.cluster import ClusterView, NodeReport, Slot
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.facts.logical_slots import LOST
 from failoverd.core.facts.sync_guarantee import update_guarantee
-from failoverd.core.facts.values import NodeName
 from failoverd.core.policy import Policy
 from failoverd.fast_replace import replace
 
@@ -47,6 +44,7 @@ def observe(
         return memory
     if not memory.is_primary_abandoned:
         memory = _remember_primary(memory, primary, policy)
+        memory = _remember_application_names(memory, view, policy)
         memory = _remember_checkpoint(memory, primary)
     return count_round(memory, primary, view, policy)
 
@@ -130,7 +128,6 @@ def _remember_primary(memory: Memory, report: NodeReport, policy: Policy) -> Mem
         slots=tuple(_lasting_part(slot) for slot in server.slots if not slot.temporary),
         invalidated_slots=frozenset(s.name for s in server.slots if s.wal_status == LOST),
         required=server.limits or memory.required,
-        application_names=_application_names(memory, server, policy),
         commit_wait=track_commit_wait(memory, server, policy),
         primary_lsn=lsn,
         primary_lsn_at=lsn_at,
@@ -161,20 +158,28 @@ def _remember_checkpoint(memory: Memory, report: NodeReport) -> Memory:
     return replace(memory, primary_lsn=facts.checkpoint_lsn)
 
 
-def _application_names(
-    memory: Memory, server: ServerFacts, policy: Policy
-) -> Mapping[NodeName, str]:
-    hosts = [node.host for node in policy.nodes.values()]
-    identified: dict[NodeName, str] = {}
+def _remember_application_names(memory: Memory, view: ClusterView, policy: Policy) -> Memory:
+    """Identify each standby's WAL sender by its address, which other receivers may share."""
+    primary, hosts = view.server(memory.primary), [node.host for node in policy.nodes.values()]
+    if primary is None or primary.in_recovery or memory.is_of_another_cluster(primary):
+        return memory
+    identified = dict(memory.application_names)
     for name, node in policy.nodes.items():
         names = {
             sender.application_name
-            for sender in server.senders
+            for sender in primary.senders
             if sender.client_address == node.host
             # A client that has reported no position yet may still turn out to be a backup tool.
             and sender.flush_lsn is not None
-            and not (is_keeper(sender.application_name) or sender.is_copy_client)
+            and not (
+                is_keeper(sender.application_name) or sender.is_copy_client or sender.is_logical
+            )
         }
-        if len(names) == 1 and hosts.count(node.host) == 1:
+        server = view.server(name)
+        if name in names:
+            identified[name] = name
+        elif len(names) == 1 and hosts.count(node.host) == 1 and server and server.streams:
             identified[name] = names.pop()
-    return {**memory.application_names, **identified}
+    if identified == memory.application_names:
+        return memory
+    return replace(memory, application_names=identified)
