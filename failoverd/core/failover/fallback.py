@@ -29,6 +29,7 @@ def may_fall_back(machine: Machine, policy: Policy) -> bool:
     If the primary itself is failing or being replaced, a fallback would only block the failover.
     """
     is_passive = machine.paused_by is not None or mode_of(machine, policy) is Mode.OBSERVE
+    is_passive = is_passive or bool(machine.view.journal_failing)
     if is_passive or not may_lower_setting(machine, policy) or machine.memory.primary is None:
         return False
     is_failing = machine.memory.commit_stall or has_write_failed(machine.primary_report, policy)

@@ -12,7 +12,7 @@ from failoverd.core.facts.values import Lsn, WallTime
 from failoverd.core.failover.fallback import awaits_probe_before_fallback
 from failoverd.core.failover.incident_elections import trial_election
 from failoverd.core.policy import Mode
-from failoverd.core.reconcile.keeper import keeper_order
+from failoverd.core.reconcile.keeper import keeper_order, update_keep_from
 from failoverd.core.reporting.synchronous import foreseen_wait
 from failoverd.core.state import events
 from failoverd.core.state.effects import Confirm, Promote, Redirect, Salvage, SetSynchronous
@@ -487,3 +487,20 @@ def test_primary_falls_back_beside_a_promoted_node_only_if_that_cannot_commit(pr
     daemon.report = KeeperReport(KeeperState.CONNECTING, kept(), "connection refused")
     daemon.keeps_seeing(healthy(sync=WITH_KEEPER, sync_waiters=1), promoted, polls=5)
     assert daemon.settings == settings
+
+
+def test_keeper_drops_nothing_while_the_journal_cannot_be_written():
+    machine = with_keeper(MANAGED).sees(healthy(BEYOND, sync=WITH_KEEPER), gone()).machine
+    machine = replace(machine, keeper_seen=FULL)
+    failing = replace(machine, view=replace(machine.view, journal_failing="disk full"))
+    assert update_keep_from(machine, MANAGED).memory.keep_from is None
+    assert update_keep_from(failing, MANAGED).memory.keep_from == Lsn(HERE)
+
+
+@pytest.mark.parametrize("is_logical", [False, True])
+def test_other_receiver_on_the_host_of_a_restarting_standby_is_not_taken_for_it(is_logical):
+    other = replace(standby_row(), application_name="reports", is_logical=is_logical)
+    rows = replace(other, sync_state="async"), keeper_row()
+    primary = healthy(sync=WITH_KEEPER, senders=rows)
+    daemon = with_keeper(MANAGED).sees(primary, standby() if is_logical else gone())
+    assert daemon.settings == {}
