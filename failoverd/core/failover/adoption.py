@@ -15,6 +15,7 @@ from failoverd.core.diagnosis.restores import highest_flushed
 from failoverd.core.facts.cluster import ControlState, Guard, NodeReport
 from failoverd.core.facts.divergence import DivergenceCount, fork_point, lineage
 from failoverd.core.facts.evidence import FenceProof, Frozen, SavedSettings, WalEnd, WalLoss
+from failoverd.core.facts.reserved_names import FROZEN_SLOT
 from failoverd.core.facts.values import Instant, Lsn, NodeName, Now
 from failoverd.core.failover.election import Election, elect
 from failoverd.core.failover.incident_elections import (
@@ -74,7 +75,8 @@ def needs_no_fence(machine: Machine, policy: Policy) -> bool:
 def is_promoted_by_daemon(machine: Machine, node: NodeName) -> bool:
     """Return whether the hosts show that another daemon, or a lost journal, made this failover.
 
-    A freeze or a guard does not show that, since this daemon or its watcher may have left it.
+    The node's own freeze does not show that, nor does the old primary's guard, since this daemon or
+    its watcher may have left them.
     """
     report, state = machine.view.report(node), machine.state
     retry = state.returns_to if isinstance(state, Blocked) else None
@@ -83,7 +85,8 @@ def is_promoted_by_daemon(machine: Machine, node: NodeName) -> bool:
     server, facts = report.server, report.host.facts
     if server is None or facts is None or machine.kept_out(node) or node in machine.memory.forked:
         return False
-    return facts.recorded_timeline == server.timeline or facts.epoch > machine.epoch
+    is_frozen = server.primary_slot_name.startswith(FROZEN_SLOT) and bool(machine.frozen_elsewhere)
+    return is_frozen or facts.recorded_timeline == server.timeline or facts.epoch > machine.epoch
 
 
 def _is_demoted_whole(machine: Machine, node: NodeName) -> bool:

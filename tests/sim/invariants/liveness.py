@@ -110,7 +110,10 @@ class Liveness:
         return self.world.servers()[0].system
 
     def _kept_by_other(self, d: Daemon, host: Host) -> bool:
-        return any(host.name in o.machine.jobs for o in self.daemons if o is not d and o.alive)
+        """Return whether another daemon has a job for the node. Only etcd would pass it on."""
+        others = [o for o in self.daemons if o is not d and (o.alive or self.world.store is None)]
+        machines = (o.machine if o.alive else o.journaled for o in others)
+        return any(machine is not None and host.name in machine.jobs for machine in machines)
 
     def _frozen_by_who_forgot(self, host: Host) -> bool:
         """Return whether an independent daemon froze the node and then lost its journal."""
