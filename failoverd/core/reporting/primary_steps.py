@@ -236,8 +236,11 @@ def started_again(plan: StepPlan, risk: str = "") -> StepPlan:
     unseen = unseen_nodes(machine, plan.policy)
     if unseen:
         risk = f"{risk} This gives up any commits that only {' or '.join(unseen)} has.".strip()
-    if followers := " or ".join(machine.on_later_timeline):
-        risk = f"{risk} This gives up the acknowledged commits that only {followers} has.".strip()
+    detail = _adoption_text(plan)
+    if followers := machine.on_later_timeline:
+        holders, line = " or ".join(followers), plan.sql(followers[0], "select pg_promote()")
+        risk = f"{risk} This gives up the acknowledged commits that only {holders} has.".strip()
+        detail = f"To keep those instead, run on {followers[0]}: {line}"
     for node in unseen:
         condition = "stays stopped" if down_facts(machine, node) else "is off, or is a standby"
         step = NextStep(Action.KEEP_OFF, f"Make sure that {node} {condition}.", node)
@@ -251,7 +254,7 @@ def started_again(plan: StepPlan, risk: str = "") -> StepPlan:
         obstacle = why_not_restart(machine, primary, plan.policy) or f"{primary} is not restarted"
     command = events.OperatorUnfences("", primary)
     summary = f"Start {primary} as the primary."
-    plan = plan.run(obstacle, summary, command, risk, detail=_adoption_text(plan))
+    plan = plan.run(obstacle, summary, command, risk, detail=detail)
     return with_receivers(plan, primary)
 
 

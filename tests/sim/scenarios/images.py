@@ -83,7 +83,8 @@ def _stories() -> dict[str, tuple[str, tuple[Fault, ...], int]]:
     busy = Fault(11.5, "checkpointer busy", "writer", 20.0)
     last_cut = Fault(AT + 2.0, "cut from standbys", "writer", 2.5)
     lost = replace(HOST_LOST, at=AT + 4.0)
-    stories["the checkpointer is busy"] = "managed", (away, busy, last_cut, lost), 1
+    # The setting is back after the fallback, but no commit waits yet, so the failover is blocked.
+    stories["the checkpointer is busy"] = "managed", (away, busy, last_cut, lost), 0
     return stories
 
 

@@ -14,6 +14,7 @@ from tests.support.builders import (
     HERE,
     PG1,
     PG2,
+    PG3,
     TRIO,
     crashed,
     cut_off,
@@ -25,7 +26,12 @@ from tests.support.builders import (
     watching,
 )
 from tests.support.failover_stages import NOTHING
-from tests.support.promotion_by_hand import FORKED_HERE, STOPPED, promoted_by_hand
+from tests.support.promotion_by_hand import (
+    FORKED_HERE,
+    STOPPED,
+    fence_with_wal_up_to,
+    promoted_by_hand,
+)
 from tests.support.ways_out import ALONE, carry_out, lasting, lines_of, way_out_of
 
 
@@ -156,3 +162,13 @@ def test_steps_name_the_commits_of_a_standby_that_followed_a_lost_promoted_node(
     assert way.advice.startswith("First try to bring back pg2")
     assert way.steps[-1].command == "failoverd unfence pg1"
     assert "the acknowledged commits that only pg3 has" in way.steps[-1].risk
+    assert "select pg_promote()" in way.steps[-1].detail
+
+    (confirmation,) = (s.event for s in way.steps if isinstance(s.event, events.OperatorVouches))
+    lasting(daemon.told(confirmation), STOPPED, gone(), follower)
+    promoted = healthy(HERE + 9100, timeline=3, history=(*FORKED_HERE, (2, Lsn(HERE + 9000))))
+    for _ in range(3):
+        daemon.sees(STOPPED, gone(), promoted)
+    assert fence_with_wal_up_to(daemon).sees(
+        STOPPED, gone(), promoted
+    ).machine.promotion_requested == {PG3}
