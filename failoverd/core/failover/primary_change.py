@@ -250,7 +250,7 @@ def with_primary(machine: Machine, name: NodeName, timeline: Timeline, since: In
     owed = consumer_slots(slots, previous, {name, *jobs, *machine.view.nodes})
     server = machine.view.server(name)
     is_successor = name != previous.primary and any(job.job in RECORDED for job in jobs.values())
-    if owed or (is_successor and server is not None and server.archives):
+    if owed or (is_successor and server and (server.archives or server.synchronous_standby_names)):
         memory, jobs[name] = replace(memory, slots_owed=owed), NodeJob(Job.EQUIPPING, machine.epoch)
     machine = replace(machine, synchronous=None)
     return replace(machine, view=seen_since(machine.view, since), memory=memory, jobs=jobs)

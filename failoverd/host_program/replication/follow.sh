@@ -158,6 +158,18 @@ END_WAITS="do \$\$ declare waits int; begin
   end loop;
 end \$\$;"
 
+# Begin a new WAL segment, unless the server has already left the one in which it was promoted. It
+# forgets that position when it restarts.
+verb_switch_wal() {
+	may_act
+	exec 9<&-
+	output=$(echo "select pg_switch_wal() from pg_control_init()
+		where div(pg_current_wal_lsn() - '0/0', bytes_per_wal_segment) =
+		      div(coalesce(pg_last_wal_replay_lsn(), pg_current_wal_lsn()) - '0/0', bytes_per_wal_segment)" | sql) ||
+		not_done not_switched "$(complaint "$output")"
+	finish 0 switched ""
+}
+
 # Request a checkpoint without waiting for it. It continues after this program exits.
 verb_checkpoint() {
 	need setsid

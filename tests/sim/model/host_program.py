@@ -360,6 +360,7 @@ _ACTIONS: dict[str, Verb] = {
     "take_over": _needs_only_a_session,
     "checkpoint": _needs_only_a_session,
     "release_commits": _needs_only_a_session,
+    "switch_wal": _needs_only_a_session,
     "checkpoint_now": _needs_only_a_session,
 }
 """The verbs that take the lock and the epoch."""
@@ -392,7 +393,7 @@ _LOG_IN = frozenset({
     "freeze", "thaw", "follow", "promote", "synchronous", "settings", "upstream", "standby_status",
     "slots", "drop_slots", "retain_wal", "refresh_limit", "take_over", "checkpoint",
     "checkpoint_now", "reconnect", "rejoin_source", "dead_man_arm", "dead_man_hold",
-    "dead_man_marker", "drop_logical_slots", "synchronize_slots", "release_commits",
+    "dead_man_marker", "drop_logical_slots", "synchronize_slots", "release_commits", "switch_wal",
 })  # fmt: skip
 """The verbs that run psql on the host's own server."""
 _OF_ANY_CLUSTER = frozenset({"status", "reach", "rejoin_status", "relation_sizes", *DEAD_MAN})

@@ -21,7 +21,7 @@ WITHOUT_DEFECT = {
     "keeper": 4,
     "maintain_slots": 3,
     "measure_loss": 3,
-    "prepare_primary": 12,
+    "prepare_primary": 14,
     "primary_record": 2,
     "promote": 15,
     "refresh": 8,
