@@ -177,6 +177,10 @@ class Oracle:
             yield "a rate limit forbids another failover"
         if not any(self._may_take_over(d, host, primary.server) for host in self.survivors()):
             yield "no standby that may be promoted has survived"
+        receivers = len(self.survivors()) - 1 + policy.keeper
+        is_leaving = d.machine.memory.shut_down_primary == primary.name
+        if is_leaving and policy.synchronous_strict and receivers < policy.synchronous_count:
+            yield f"{primary.name} was shut down, and no successor could commit (rule 34g)"
         # A request that got no answer may have been carried out, whatever the world knows.
         if any(self.world.hosts[node].lost for node in d.machine.promotion_requested):
             yield "a lost node was asked to promote"

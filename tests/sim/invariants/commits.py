@@ -21,7 +21,7 @@ class CommitChecks:
     def __init__(self, world: World, fail: Callable[[str], None], daemons: list[Daemon]) -> None:
         self.world, self.fail, self.daemons = world, fail, daemons
         self.is_setting_cleared = False
-        """Whether an operator has cleared `synchronous_standby_names` by hand."""
+        """Whether an operator has cleared `synchronous_standby_names` by hand, and it still is."""
         self._owed: set[int] = set()
         """The acknowledged commits whose loss no command has accepted."""
         self._stray: set[int] = set()
@@ -37,6 +37,8 @@ class CommitChecks:
         return manages and not (is_independent or self.world.lied)
 
     def acknowledged(self, commit: Acknowledged, server: Server) -> None:
+        if commit.synchronous and not commit.is_local:
+            self.is_setting_cleared = self.is_setting_cleared and server.sync is None
         is_waived = commit.is_local or (self.is_setting_cleared and not commit.synchronous)
         if self._is_promised and not (is_waived or server.powered_off):
             primaries = (d.machine.memory.primary for d in self.daemons if d.alive)
@@ -53,10 +55,11 @@ class CommitChecks:
 
     def stepped(self, due: StepDone) -> None:
         """Check a node that becomes the primary, and note which data a command gives up."""
-        if isinstance(
-            due.event, events.OperatorRejoins | events.OperatorRebuilds | events.OperatorFences
-        ):
-            self._may_overwrite.add(due.event.node)
+        if isinstance(due.event, events.OperatorRejoins | events.OperatorRebuilds):
+            node = due.event.node
+            if due.before.jobs.get(node) != due.after.jobs.get(node):
+                self._may_overwrite.add(node)
+        self._may_overwrite &= due.after.jobs.keys()
         old, new = due.before.memory.primary, due.after.memory.primary
         is_command = isinstance(due.event, events.OperatorAdopts)
         if new is not None and (new != old or is_command) and not due.after.memory.is_presumed:
