@@ -75,18 +75,20 @@ def needs_no_fence(machine: Machine, policy: Policy) -> bool:
 def is_promoted_by_daemon(machine: Machine, node: NodeName) -> bool:
     """Return whether the hosts show that another daemon, or a lost journal, made this failover.
 
-    The node's own freeze does not show that, nor does the old primary's guard, since this daemon or
-    its watcher may have left them.
+    The node's own freeze does not show that, nor does a guard without a newer epoch, since this
+    daemon or its watcher may have left them.
     """
     report, state = machine.view.report(node), machine.state
     retry = state.returns_to if isinstance(state, Blocked) else None
     if isinstance(retry, Fencing) and retry.refused_by_epoch:
         return True
-    server, facts = report.server, report.host.facts
-    if server is None or facts is None or machine.kept_out(node) or node in machine.memory.forked:
+    server, facts, old = report.server, report.host.facts, machine.primary_report.host.facts
+    if server is None or machine.kept_out(node) or node in machine.memory.forked:
         return False
     is_frozen = server.primary_slot_name.startswith(FROZEN_SLOT) and bool(machine.frozen_elsewhere)
-    return is_frozen or facts.recorded_timeline == server.timeline or facts.epoch > machine.epoch
+    is_recorded = facts is not None and facts.recorded_timeline == server.timeline
+    epochs = facts and facts.epoch, old and old.guard_epoch
+    return is_frozen or is_recorded or max(filter(None, epochs), default=0) > machine.epoch
 
 
 def _is_demoted_whole(machine: Machine, node: NodeName) -> bool:
