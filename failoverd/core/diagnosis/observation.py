@@ -8,12 +8,13 @@ from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.diagnosis.node_identity import has_other_version, remember_installation
 from failoverd.core.diagnosis.replay import update_replays
 from failoverd.core.diagnosis.signs_of_life import count_round
-from failoverd.core.diagnosis.streaming import has_missed_failover
+from failoverd.core.diagnosis.streaming import has_missed_failover, streams_directly
 from failoverd.core.diagnosis.wal_rate import mean_wal_rate, peak_wal_rate, recent_wal_rates
 from failoverd.core.facts.cluster import ClusterView, NodeReport, Slot
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.facts.logical_slots import LOST
 from failoverd.core.facts.sync_guarantee import update_guarantee
+from failoverd.core.facts.values import NodeName
 from failoverd.core.policy import Policy
 from failoverd.fast_replace import replace
 
@@ -175,11 +176,27 @@ def _remember_application_names(memory: Memory, view: ClusterView, policy: Polic
                 is_keeper(sender.application_name) or sender.is_copy_client or sender.is_logical
             )
         }
-        server = view.server(name)
         if name in names:
             identified[name] = name
-        elif len(names) == 1 and hosts.count(node.host) == 1 and server and server.streams:
+        elif (
+            len(names) == 1
+            and hosts.count(node.host) == 1
+            and _is_connected(name, memory, view, policy)
+        ):
             identified[name] = names.pop()
     if identified == memory.application_names:
         return memory
     return replace(memory, application_names=identified)
+
+
+def _is_connected(node: NodeName, memory: Memory, view: ClusterView, policy: Policy) -> bool:
+    """Return whether a standby streams from the primary, although no sender had its name before.
+
+    Its report could otherwise be from just before it stopped.
+    """
+    assert memory.primary is not None
+    report, progress = view.report(node), memory.keeping.get(node)
+    away_since = report.began_at if progress is None else progress.away_since
+    is_later = away_since is not None and away_since <= report.began_at
+    is_new = node not in memory.application_names
+    return (is_new or is_later) and streams_directly(report, memory.primary, policy)

@@ -24,6 +24,7 @@ from failoverd.observability.incident_text import history_row
 from tests.support.builders import (
     FAILED,
     HERE,
+    HOSTS,
     PG1,
     PG2,
     PG3,
@@ -35,6 +36,7 @@ from tests.support.builders import (
     healthy,
     look,
     sender,
+    streaming,
 )
 from tests.support.failover_stages import CONFIRMED, NOTHING
 from tests.support.keeper import (
@@ -504,3 +506,25 @@ def test_other_receiver_on_the_host_of_a_restarting_standby_is_not_taken_for_it(
     primary = healthy(sync=WITH_KEEPER, senders=rows)
     daemon = with_keeper(MANAGED).sees(primary, standby() if is_logical else gone())
     assert daemon.settings == {}
+
+
+def test_standby_that_stops_between_the_probes_of_one_poll_keeps_its_name():
+    rows = replace(standby_row(), application_name="reports", sync_state="async"), keeper_row()
+    primary = healthy(sync=WITH_KEEPER, senders=rows)
+    assert (
+        with_keeper(MANAGED).sees(primary, standby()).keeps_seeing(primary, gone()).settings == {}
+    )
+
+
+def test_standby_that_returns_under_another_name_is_waited_for_under_that():
+    rows = replace(standby_row(), application_name="renamed", sync_state="async"), keeper_row()
+    daemon = with_keeper(MANAGED).keeps_seeing(healthy(sync=WITH_KEEPER, senders=rows), standby())
+    assert daemon.settings == {PG1: f'ANY 1 ("renamed", "{NAME}")'}
+
+
+def test_receiver_on_the_host_of_a_cascading_standby_is_not_taken_for_it():
+    daemon = KeeperDaemon(replace(MANAGED, nodes=TRIO.nodes), report=keeper())
+    other = replace(sender(PG3, "async"), application_name="reports")
+    primary = healthy(sync=WITH_KEEPER, senders=(*BOTH_ROWS, other))
+    daemon.keeps_seeing(primary, standby(), streaming(upstream=HOSTS[PG2]))
+    assert PG3 not in daemon.machine.memory.application_names
