@@ -20,6 +20,7 @@ from failoverd.core.failover.power_off import record_power_off
 from failoverd.core.failover.salvage import GONE
 from failoverd.core.reconcile.crash_restarts import record_failed_unfence, record_restart
 from failoverd.core.reconcile.dead_man import lose_dead_man, record_dead_man
+from failoverd.core.reconcile.derived import record_refresh
 from failoverd.core.reconcile.logical_slots import record_slot_change
 from failoverd.core.reconcile.primary_record import record_primary_record
 from failoverd.core.reconcile.rebuilds import record_rejoin
@@ -415,6 +416,6 @@ RECORDER_BY_EFFECT: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now],
     effects.Retire: _record_nothing,
     effects.Checkpoint: _record_nothing,
     effects.StopAndStart: _record_nothing,
-    effects.Refresh: _record_nothing,
+    effects.Refresh: record_refresh,
 }
 """For each type of action, the function that records its result in the cluster state."""

@@ -11,7 +11,6 @@ import base64
 from dataclasses import replace
 
 from failoverd.core.diagnosis.consumer_slots import FOR_REJOIN, consumer_slots, slots_to_inherit
-from failoverd.core.diagnosis.standby_history import last_fork
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.reserved_names import SLOT_NAME, slot_name
 from failoverd.core.facts.values import NodeName
@@ -24,7 +23,6 @@ from failoverd.effects.own_primary import IDENTIFIER
 from failoverd.effects.unused_slots import drop_unused_slots
 from failoverd.text import listed, size, sql_literal
 from failoverd.transport.budget import ServerBudget
-from failoverd.transport.host import HostExit
 from failoverd.transport.postgres import SqlSession, connect
 
 CHECKPOINT = "checkpoint"
@@ -109,7 +107,6 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
                 f" ({failure_text(created)})"
             )
             raise attempt.not_done(why)
-    switch = await _leave_segment_of_fork(effect, attempt)
     limit_bytes = None if retention else existing.row["limit_bytes"]
     for_lost = await _retain_for_lost_nodes(attempt, of_lost, limit_bytes)
     if existing.row["archives"] and not stopped:
@@ -119,7 +116,6 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
         f"replication slots created: {', '.join(missing)}" if missing else "",
         f"inactive slots not created: {', '.join(unused)}" if unused else "",
         for_lost,
-        switch,
         await drop_unused_slots(attempt, existing.row["own"], None),
         retention,
         archive,
@@ -131,25 +127,6 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
         attempt.evidence(f"{effect.node}: {'; '.join(note for note in notes if note)}"),
         "" if gap is None else gap.detail,
     )
-
-
-async def _leave_segment_of_fork(effect: PreparePrimary, attempt: Attempt) -> str:
-    """Switch to a new WAL segment, unless no node can have WAL beyond the fork (rule 5m).
-
-    A node whose diverged WAL ends in that segment can connect, and reports its position as flushed.
-    If it is named, no commit waits until the primary has passed that position, even after the node
-    has gone. Source: SyncRepReleaseWaiters in src/backend/replication/syncrep.c.
-    """
-    context, fork = attempt.context, last_fork(attempt.context.memory)
-    old = {slot.name for slot in effect.slots if slot.wal_status == FOR_REJOIN}
-    read = (wal for node, wal in context.wal.items() if slot_name(node) in old)
-    is_whole = any(wal.epoch == effect.epoch and fork and wal.end.end <= fork for wal in read)
-    if is_whole or not effect.is_synchronous:
-        return ""
-    answer = await attempt.act_now("switch_wal", context.limits.freeze_s)
-    if answer.outcome is not Outcome.OK or answer.exit_status == HostExit.NOT_DONE:
-        raise attempt.not_done(f"could not switch to a new WAL segment ({failure_text(answer)})")
-    return "" if answer.done else f"no new WAL segment was begun ({failure_text(answer)})"
 
 
 async def _retain_for_lost_nodes(attempt: Attempt, slots: set[str], limit_bytes: int | None) -> str:

@@ -1,4 +1,4 @@
-"""Bring a node's slot limit or password file up to date (host_program/probes/derived.sh)."""
+"""Bring a node's slot limit, password file or WAL segment up to date (reconcile/derived.py)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,11 @@ LIMIT_S = 8.0
 async def refresh(effect: Refresh, context: EffectContext) -> Refreshed:
     """Replace what is outdated. The host decides again, so this is safe to repeat."""
     attempt = Attempt(context, effect.node, "not_refreshed", effect.epoch)
-    replace = _refresh_limit if effect.subject is Derived.SLOT_LIMIT else _refresh_passfile
+    replace = {
+        Derived.SLOT_LIMIT: _refresh_limit,
+        Derived.PASSFILE: _refresh_passfile,
+        Derived.WAL_SEGMENT: _switch_wal,
+    }[effect.subject]
     return Refreshed(attempt.evidence(await replace(attempt)))
 
 
@@ -85,3 +89,8 @@ async def _refresh_passfile(attempt: Attempt) -> str:
     if answer.field("verdict") != "refreshed":
         return f"The password file of {attempt.name} was left as it is"
     return f"Stored the new replication password on {attempt.name}"
+
+
+async def _switch_wal(attempt: Attempt) -> str:
+    attempt.done(await attempt.act_now("switch_wal", LIMIT_S))
+    return f"{attempt.name} has left the WAL segment in which it was promoted"

@@ -240,6 +240,8 @@ class Memory:
     """Those of `slots` whose WAL was removed. `slots` does not tell them from unused ones."""
     custom_slots: Mapping[NodeName, str] = stored(factory=dict[NodeName, str], added=True)
     """The `primary_slot_name` of each standby whose slot is not simply named after the node."""
+    may_have_diverged_peer: bool = stored(False, added=True)
+    """Whether a node may have WAL beyond the last fork, while the primary is in that segment."""
     single_senders: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
     """The standbys whose slot keeps the primary from counting them twice for one commit."""
     slots_owed: tuple[Slot, ...] = ()

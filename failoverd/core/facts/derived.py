@@ -12,3 +12,5 @@ class Derived(enum.StrEnum):
     """failoverd's own `max_slot_wal_keep_size`, which no longer fits or cannot take effect."""
     PASSFILE = "passfile"
     """A standby's copy of the replication password."""
+    WAL_SEGMENT = "wal_segment"
+    """The primary's WAL segment, if it contains the last fork. The daemon determines this one."""

@@ -87,8 +87,9 @@ def is_promoted_by_daemon(machine: Machine, node: NodeName) -> bool:
         return False
     is_frozen = server.primary_slot_name.startswith(FROZEN_SLOT) and bool(machine.frozen_elsewhere)
     is_recorded = facts is not None and facts.recorded_timeline == server.timeline
-    epochs = facts and facts.epoch, old and old.guard_epoch
-    return is_frozen or is_recorded or max(filter(None, epochs), default=0) > machine.epoch
+    is_newer = facts is not None and facts.epoch > machine.epoch
+    is_guard_newer = old is not None and (old.guard_epoch or 0) > machine.epoch
+    return is_frozen or is_recorded or is_newer or is_guard_newer
 
 
 def _is_demoted_whole(machine: Machine, node: NodeName) -> bool:

@@ -78,6 +78,7 @@ def after_promotion(
         maintenance=maintenance,
         forked=forked,
         history=history,
+        may_have_diverged_peer=_is_synchronous(machine) and not _has_all_old_wal(confirming, state),
         restore=None,
         promise=None,
         flushed={},
@@ -105,6 +106,15 @@ def after_promotion(
         failovers=(*recent, now.wall) if trigger == "automatic" and not is_adopted else recent,
         stall_failover_at=now.wall if _is_for_stall(machine) else machine.stall_failover_at,
     )
+
+
+def _is_synchronous(machine: Machine) -> bool:
+    return machine.manages_sync_standbys or machine.memory.promise is not None
+
+
+def _has_all_old_wal(confirming: Confirming | None, state: Settling) -> bool:
+    old, fork = None if confirming is None else confirming.end, state.confirmed.switch_point
+    return old is not None and fork is not None and old.end <= fork
 
 
 def _is_for_stall(machine: Machine) -> bool:
@@ -250,7 +260,9 @@ def with_primary(machine: Machine, name: NodeName, timeline: Timeline, since: In
     owed = consumer_slots(slots, previous, {name, *jobs, *machine.view.nodes})
     server = machine.view.server(name)
     is_successor = name != previous.primary and any(job.job in RECORDED for job in jobs.values())
-    if owed or (is_successor and server and (server.archives or server.synchronous_standby_names)):
+    if is_successor and _is_synchronous(machine):
+        memory = replace(memory, may_have_diverged_peer=True)
+    if owed or (is_successor and server is not None and server.archives):
         memory, jobs[name] = replace(memory, slots_owed=owed), NodeJob(Job.EQUIPPING, machine.epoch)
     machine = replace(machine, synchronous=None)
     return replace(machine, view=seen_since(machine.view, since), memory=memory, jobs=jobs)

@@ -59,8 +59,9 @@ def _effect_for_job(job: NodeJob, node: NodeName, machine: Machine) -> effects.E
         case Job.DIVERGED if _awaits_choice(machine, node):
             return preserving_effect(machine, node)
         case Job.EQUIPPING if node not in machine.saved:
-            slots, is_synchronous = machine.memory.slots_owed, _has_synchronous_commits(machine)
-            return effects.PreparePrimary(node, machine.epoch, slots, job.attempt, is_synchronous)
+            return effects.PreparePrimary(
+                node, machine.epoch, machine.memory.slots_owed, job.attempt
+            )
         case Job.OWED_FENCE:
             return effects.Fence(node, effects.StopMode.FAST, machine.epoch, job.attempt)
         case Job.QUARANTINED if _takes_writes_again(machine, node):
@@ -69,10 +70,6 @@ def _effect_for_job(job: NodeJob, node: NodeName, machine: Machine) -> effects.E
             return effects.KeepDown(node, machine.epoch, job.attempt)
         case _:
             return None
-
-
-def _has_synchronous_commits(machine: Machine) -> bool:
-    return machine.manages_sync_standbys or machine.memory.promise is not None
 
 
 def _awaits_choice(machine: Machine, node: NodeName) -> bool:

@@ -68,6 +68,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "slots": "the primary's replication slots",
     "invalidated_slots": "which replication slots were invalidated",
     "custom_slots": "which replication slot a standby uses",
+    "may_have_diverged_peer": "whether a diverged node could connect to the primary",
     "single_senders": "which standbys use a replication slot",
     "other_managers": "which other failover managers are running",
     "application_names": "a standby's application_name",

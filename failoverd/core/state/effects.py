@@ -317,8 +317,6 @@ class PreparePrimary(OnNode):
     slots: tuple[Slot, ...]
     """The old primary's slots, as last observed."""
     attempt: int = 0
-    is_synchronous: bool = stored(False, added=True)
-    """Whether its commits wait for receivers, or will as soon as one appears."""
 
 
 @dataclass(frozen=True, slots=True)

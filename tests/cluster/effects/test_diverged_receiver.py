@@ -2,9 +2,10 @@
 
 import pytest
 
+from failoverd.core.facts.derived import Derived
 from failoverd.core.facts.values import Epoch
-from failoverd.core.state.effects import PreparePrimary
-from failoverd.core.state.results import PrimaryPrepared
+from failoverd.core.state.effects import Refresh
+from failoverd.core.state.results import Refreshed
 from failoverd.demo import postgres
 from failoverd.effects.perform import perform
 from tests.cluster.harness import servers
@@ -34,10 +35,10 @@ async def test_commits_still_wait_after_the_old_primary_has_connected(
     postgres.stop(old, "immediate")
     require(new, "old")
 
-    effect = PreparePrimary(PG2, Epoch(1), (), is_synchronous=True)
-    assert isinstance(await perform(effect, effect_context(new, old)), PrimaryPrepared)
+    effect = Refresh(PG2, Epoch(1), Derived.WAL_SEGMENT, 0)
+    assert isinstance(await perform(effect, effect_context(new, old)), Refreshed)
     segment = postgres.sql(new, SEGMENT)
-    assert isinstance(await perform(effect, effect_context(new, old)), PrimaryPrepared)
+    assert isinstance(await perform(effect, effect_context(new, old)), Refreshed)
     assert postgres.sql(new, SEGMENT) == segment
 
     (old.data_dir / "standby.signal").touch()
