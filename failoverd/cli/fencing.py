@@ -106,7 +106,8 @@ def last_time_at(local_time: time_of_day, now: float) -> float:
 def fence(obj: Context, node: str) -> None:
     """Stop NODE, which must not be the primary, and keep it stopped until it rejoins."""
     plan = obj.announce(
-        f"About to stop PostgreSQL on {node} of cluster {obj.cluster} and keep it stopped."
+        f"About to stop PostgreSQL on {node} of cluster {obj.cluster} and keep it stopped until it"
+        " rejoins."
     )
     message = f"{plan}Accepted: stopping {node}."
     act_between_attempts(obj, "fence", {"node": node}, message)
@@ -128,6 +129,9 @@ def fence(obj: Context, node: str) -> None:
         return
     if after["job"] != "quarantined":
         fail(f"failoverd has not verified that {node} is stopped. Check: failoverd status")
+    if after.get("rejoin_in_s") is not None:
+        click.echo(f"{node} is stopped, and will rejoin as a standby by itself.")
+        return
     click.echo(f"{node} is stopped. To bring it back as a standby: failoverd rejoin {node}")
 
 

@@ -45,13 +45,14 @@ def shell_line(step: NextStepStatus) -> str:
 
 
 def step_lines(steps: Sequence[NextStepStatus]) -> list[str]:
-    """Return one numbered line for each step, followed by lines for its detail and its risk.
+    """Return one numbered line for each step, followed by lines for its risk and its detail.
 
-    A command that does not fit on the numbered line gets the next one to itself.
+    The risk comes first, because the detail may be another choice, with a risk of its own. A
+    command that does not fit on the numbered line gets the next one to itself.
     """
     lines: list[str] = []
     for number, step in enumerate(steps, start=1):
-        line, below = f"{number}. {step['summary']}", [step["detail"], step["risk"]]
+        line, below = f"{number}. {step['summary']}", [step["risk"], step["detail"]]
         if step["command"]:
             line, command = f"{line.removesuffix('.')}:", shell_line(step)
             if len(f"{line} {command}") <= STEP_COLUMNS:

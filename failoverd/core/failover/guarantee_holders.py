@@ -53,7 +53,8 @@ class GuaranteeHolders:
         if self.keeper is not None and position < self.keeper.start < self.keeper.end:
             return f"{self.description}: the keeper's WAL begins only at {self.keeper.start}"
         if is_final and position < furthest:
-            return f"{self.description}: one of these standbys has more WAL, up to {furthest}"
+            holder = min(node for node, end in self.available.items() if end == furthest)
+            return f"{self.description}: {holder} has more WAL, up to {furthest}"
         return None
 
 

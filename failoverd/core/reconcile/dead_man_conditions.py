@@ -106,12 +106,11 @@ def wanted_standbys(
     election = trial_election(None, machine, policy)
     if election.candidate is None:
         return election.sentence
-    guarantee = machine.memory.promise
-    has_limits = not policy.synchronous_managed or (guarantee and guarantee.is_dependable)
-    if has_limits and (too_much := _why_loss_too_large(machine, policy, election)):
-        return too_much
     # WAL cannot be salvaged from a host that is unreachable long enough for the switch to fire.
     without_disk = trial_election(None, machine, policy, disk_is_lost=True)
+    has_limits = not policy.synchronous_managed or without_disk.candidate is not None
+    if has_limits and (too_much := _why_loss_too_large(machine, policy, election)):
+        return too_much
     if without_disk.candidate is None:
         return without_disk.sentence
     missing = _NO_WITNESS if keeps_lease(machine) else _NO_STANDBY

@@ -9,6 +9,7 @@ from failoverd.core.facts.cluster import ControlState, GateState, Guard, Look, O
 from failoverd.core.facts.values import NodeName
 from failoverd.core.failover.adoption import (
     awaits_history,
+    fork_of,
     is_adoption_due,
     needs_no_fence,
     why_not_to_adopt,
@@ -21,6 +22,7 @@ from failoverd.core.failover.crash_restart_safety import (
     why_not_restart,
 )
 from failoverd.core.failover.failed_promotion import has_new_timeline
+from failoverd.core.failover.kept_wal import observed_keeper
 from failoverd.core.policy import Mode
 from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.next_steps import Action, NextStep
@@ -42,7 +44,7 @@ from failoverd.core.state import events
 from failoverd.core.state.jobs import RECORDED, Job, NodeJob
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, BlockReason, Confirming
-from failoverd.text import shell_word
+from failoverd.text import shell_word, size
 
 Settled = tuple[StepPlan, bool]
 """A plan, and whether it is complete because the other node ends up as the primary."""
@@ -166,6 +168,10 @@ def _lacking(machine: Machine, node: NodeName) -> str:
     primary = machine.memory.primary
     divergence = machine.divergence_of(primary, node)
     if divergence is None or not divergence.commits:
+        kept, fork = observed_keeper(machine), fork_of(machine, node)
+        if kept is not None and fork is not None and kept.end > fork:
+            held = f"including {size(kept.end - fork)} of WAL that the keeper has"
+            return f"the commits that {node} lacks, {held}"
         return f"any acknowledged commits that {node} lacks"
     at_least = "" if divergence.is_final else "at least "
     noun = "commit" if divergence.commits == 1 else "commits"

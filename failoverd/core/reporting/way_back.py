@@ -291,7 +291,8 @@ def _with_history_chosen(plan: StepPlan, node: NodeName) -> StepPlan | None:
         command = events.OperatorRebuilds("", node)
     if machine.memory.restore is None and is_choice_of_history(machine, node):
         instead = f"failoverd adopt {name}"
-    detail = instead and f"To keep the data of {node} instead: {instead}"
+    loss = f"give up the commits that only {primary} has"
+    detail = instead and f"To keep the data of {node} instead, and {loss}: {instead}"
     return _offered(plan, summary, command, risk, detail)
 
 

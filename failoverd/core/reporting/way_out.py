@@ -27,6 +27,7 @@ from failoverd.core.diagnosis.starting_standby import STUCK_REPLAY_S, is_replay_
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.values import NodeName, Now, WallTime
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
+from failoverd.core.failover.fallback import may_fall_back
 from failoverd.core.failover.fence_proof import was_stopped_deliberately
 from failoverd.core.failover.incident_elections import trial_election
 from failoverd.core.failover.presumed_primary import unconfirmed_rivals, with_presumed_primary
@@ -196,7 +197,10 @@ def _while_serving(plan: StepPlan, *, commits_hang: bool) -> StepPlan:
         return plan
     if commits_hang:
         why = why_commits_wait(machine, plan.policy) or "too few synchronous standbys answer"
-        plan = without_silent_successors(plan)
+        plan, wait = without_silent_successors(plan), machine.memory.commit_wait
+        is_young = wait is not None and wait.lasted_s < 2 * plan.policy.threshold_s
+        if is_young and not plan.steps and may_fall_back(machine, plan.policy):
+            return plan.waiting(why)
         if machine.view.is_replication_password_refused and machine.primary_report.writable:
             return plan.then("it refuses the replication password", FINISH_ROTATION)
         return release_commits(plan, why, primary)

@@ -172,7 +172,7 @@ def offer_keeper(text: str, name: str, servers: Sequence[Member], local: Shell, 
     lines = [
         f"With the keeper{condition}, losing any one host loses no acknowledged commit"
         " (docs/keeper.md):",
-        "  - Commits wait for a standby or for this host, and stall while both are away.",
+        "  - Commits wait for a standby or for this host. If both are lost, the writes stop.",
         f"  - {latency_sentence(primary.name, round_trip_s, flush_s)}",
         f"  - This host may replicate, and holds up to {size(max_bytes)} of table data in"
         f" {directory}.",

@@ -83,6 +83,7 @@ from tests.support.promotion_by_hand import (
     promoted_by_daemon,
     promoted_by_hand,
 )
+from tests.support.strict_pair import StrictPair
 
 NEW = promoted_by_hand()
 REJOINS = replace(PAIR, can_rejoin=True)
@@ -424,3 +425,20 @@ def test_node_that_crashed_before_its_first_checkpoint_is_measured_on_its_own_ti
 
     daemon = keeps_seeing(watching(), healthy(), NEW).sees(healthy(), crashed_at_once)
     assert timeline_of(daemon.machine, PG2) == 2
+
+
+def test_step_that_adopts_a_node_states_how_much_of_the_keepers_wal_it_lacks():
+    daemon = keeps_seeing(keeper_ahead(), gone(), NEW, polls=12)
+    assert "including 4.9 kB of WAL that the keeper has" in steps(daemon)[-1].risk
+
+
+def test_both_histories_of_a_stopped_node_are_printed_with_their_own_loss():
+    pair = StrictPair(policy=replace(KEPT, can_rejoin=True)).runs()
+    keeps_seeing(pair, committing(5), NEW, polls=4)
+    pair.answered(Fence, Fenced(proof(pair.at, epoch=pair.machine.epoch, node=PG2)))
+    lines = keeps_seeing(
+        pair, healthy(BEYOND), dead(guard=Guard.OURS, timeline=2)
+    ).screen.splitlines()
+    at = next(number for number, line in enumerate(lines) if "failoverd rejoin pg2" in line)
+    assert "the commits that only pg2 has" in lines[at + 1]
+    assert lines[at + 2].endswith("the commits that only pg1 has: failoverd adopt pg2")

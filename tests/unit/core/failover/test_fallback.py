@@ -11,9 +11,11 @@ from failoverd.core.facts.keeper import KeeperReport, KeeperState
 from failoverd.core.facts.values import Lsn, WallTime
 from failoverd.core.failover.fallback import awaits_probe_before_fallback
 from failoverd.core.failover.incident_elections import trial_election
-from failoverd.core.policy import Mode
+from failoverd.core.policy import DeadManPolicy, Mode
+from failoverd.core.reconcile.dead_man_conditions import wanted_standbys
 from failoverd.core.reconcile.keeper import keeper_order, update_keep_from
 from failoverd.core.reporting.synchronous import foreseen_wait
+from failoverd.core.reporting.way_out import way_out
 from failoverd.core.state import events
 from failoverd.core.state.effects import Confirm, Promote, Redirect, Salvage, SetSynchronous
 from failoverd.core.state.results import Promoted, SynchronousSet
@@ -528,3 +530,23 @@ def test_receiver_on_the_host_of_a_cascading_standby_is_not_taken_for_it():
     primary = healthy(sync=WITH_KEEPER, senders=(*BOTH_ROWS, other))
     daemon.keeps_seeing(primary, standby(), streaming(upstream=HOSTS[PG2]))
     assert PG3 not in daemon.machine.memory.application_names
+
+
+def test_status_offers_no_command_for_a_wait_that_a_fallback_is_about_to_end():
+    def steps(polls):
+        waiting = healthy(sync=WITH_KEEPER, sync_waiters=1, waiting_xid=7)
+        daemon.keeps_seeing(waiting, gone(), polls=polls)
+        return way_out(daemon.machine, daemon.now, MANAGED, commits_hang=True).steps
+
+    daemon = with_keeper(MANAGED)
+    assert not steps(2)
+    assert "synchronous_standby_names" in steps(9)[0].command
+
+
+def test_lag_in_a_fallback_is_not_explained_by_the_loss_limits():
+    policy = replace(MANAGED, max_unseen_writes_s=10.0, max_data_loss_bytes=SEGMENT)
+    daemon = with_full_keeper(with_keeper(policy))
+    daemon.report = replace(FULL, wal=kept(BEYOND, start=BEYOND - SEGMENT))
+    daemon.sees(healthy(BEYOND, sync=WITH_KEEPER, senders=BOTH_ROWS), standby())
+    why = wanted_standbys(daemon.machine, DeadManPolicy(ttl_s=3.0), daemon.now, policy)
+    assert "the keeper's WAL begins only" in why
