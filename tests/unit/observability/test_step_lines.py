@@ -135,6 +135,6 @@ def test_long_command_and_detail_get_lines_of_their_own():
     assert to_do_lines({"next_steps": [step_document(step)]}) == [
         "1. Promote pg2:",
         f"   {command}   # on pg2",
-        "   A detail.",
         "   A risk.",
+        "   A detail.",
     ]
