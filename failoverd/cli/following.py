@@ -59,7 +59,9 @@ def follow(
 
 def _progress(status: Status) -> list[str]:
     details = (node["job_detail"] for node in status["nodes"].values())
-    return [status["sentence"], *details, *drill_notes(status)]
+    # A primary that is merely known, as after an undone failover, is not announced.
+    is_unverified = status["state"] == "watching" and status["diagnosis"] not in SERVES
+    return ["" if is_unverified else status["sentence"], *details, *drill_notes(status)]
 
 
 def exit_still_in_progress() -> NoReturn:

@@ -113,7 +113,8 @@ def adopt_restored(obj: Context, status: Status, node: str) -> None:
     copied = others if status["hold"] or node != status["primary"] else restore["other_history"]
     plan = [f"Applications continue with the data of {node}.", restore["sentence"]]
     if node != status["primary"]:
-        plan.append(f"{status['primary']} is stopped first.")
+        old = status["primary"]
+        plan.append(f"{old} is stopped first, and every commit that only {old} has is given up.")
     if copied:
         plan.append(f"{they(copied, 'is', 'are')} copied again, and the old data is kept.")
     obj.confirm("\n".join(filter(None, plan)))

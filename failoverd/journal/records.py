@@ -158,7 +158,7 @@ def fallbacks(records: Iterable[tuple[int, TimedEntry]]) -> dict[int, list[Timed
             first = number
         if first is None or not (entry.fallback_cause or entry.ends_fallback):
             continue
-        state, sentence = entry.to_state, entry.fallback_cause or "The fallback has ended."
+        state, sentence = StateName.WATCHING, entry.fallback_cause or "The fallback has ended."
         news = JournalEntry(EntryKind.SYNCHRONOUS, state, state, Trigger.AUTOMATIC, sentence)
         news = replace(news, answer=FALLBACK, ends_fallback=entry.ends_fallback)
         periods.setdefault(first, []).append(TimedEntry(at, news))

@@ -30,7 +30,7 @@ from failoverd.core.state import events
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase
-from failoverd.text import on_one_line, shell_word, shortened
+from failoverd.text import capital, on_one_line, shell_word, shortened
 
 FULL_DISK_BYTES = 16 << 20
 """With less free space than a default WAL segment, a full disk explains a failed start."""
@@ -241,11 +241,14 @@ def room_summary(node: NodeName) -> str:
 
 def start_repaired(plan: StepPlan, node: NodeName, facts: HostFacts) -> StepPlan:
     """Add the step that removes the cause for which the node's server does not start."""
-    obstacle = f"{node} does not start"
+    obstacle, restart = f"{node} does not start", plan.machine.restarts.get(node)
     summary, detail = f"Fix the error in the log of {node}.", error_detail(facts.last_error)
     if is_disk_full(facts):
         obstacle, detail = f"the disk of {node} is full", ""
         summary = room_summary(node)
+    elif restart and restart.has_failed and not (restart.last_error or facts.last_error):
+        # The server never ran, as when its unit is masked.
+        summary, detail = f"Fix what keeps {node} from starting.", capital(restart.why)
     elif node == plan.primary:
         summary = f"{summary[:-1]}, or restore its data."
     return plan.then(obstacle, NextStep(Action.REPAIR_SERVER, summary, node, detail=detail))

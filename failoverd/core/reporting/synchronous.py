@@ -105,7 +105,8 @@ def keeper_fix(machine: Machine, policy: Policy) -> str:
         case KeeperState.FAILING:
             return "repair the keeper's directory or its disk"
         case KeeperState.CONNECTING if report and report.detail and report is not NOT_STARTED:
-            return "let failoverd's host log in to the primary as the replication role"
+            fix = "let failoverd's host log in to the primary as the replication role"
+            return fix if machine.view.server(machine.memory.primary) else ""
         case _:
             return ""
 

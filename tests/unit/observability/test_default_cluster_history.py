@@ -7,12 +7,19 @@ from dataclasses import dataclass, field, replace
 import pytest
 
 from failoverd.core.facts.cluster import Slot
-from failoverd.core.facts.evidence import WalLoss
+from failoverd.core.facts.evidence import Evidence, WalLoss
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.facts.values import Lsn, WallTime
 from failoverd.core.reporting.step_report import report_step
 from failoverd.core.state import events
-from failoverd.core.state.effects import Confirm, MeasureDivergence, Promote, Redirect
+from failoverd.core.state.effects import (
+    Confirm,
+    MeasureDivergence,
+    Promote,
+    Redirect,
+    Salvage,
+    Unfence,
+)
 from failoverd.core.state.results import DivergenceMeasured, Promoted
 from failoverd.daemon.notifications.notices import notice
 from failoverd.journal.records import Basis, Record
@@ -21,7 +28,7 @@ from failoverd.observability.history import Incidents
 from failoverd.observability.incident_advice import next_steps
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.incident_text import history_row, lost_text
-from tests.support.builders import HERE, PG1, PG2, WORDS, cut_off, dead, gone, healthy
+from tests.support.builders import FAILED, HERE, PG1, PG2, WORDS, cut_off, dead, gone, healthy
 from tests.support.divergence import divergence
 from tests.support.failover_stages import CONFIRMED, NOTHING
 from tests.support.keeper import DORMANT, WITH_KEEPER, keeper_row, kept, standby, standby_row
@@ -115,6 +122,33 @@ async def test_fallback_is_listed_while_it_lasts_and_then_with_its_length(pair, 
     (ended,), (report,) = await history(caught_up(pair))
     assert ended[1].startswith("fallback: commits were unprotected for ") and ended[6] == row[6]
     assert report.startswith("# Fallback f") and DROPS in report
+
+
+async def test_fallback_that_a_failover_ends_is_no_outage_of_its_own(pair, history):
+    dropping(pair).loses_primary()
+    pair.told(events.OperatorVouches("ann", PG1, "off", 1 << 40, overrule_synchronous=True))
+    pair.sees(gone(), cut_off()).froze({PG2: HERE}).froze_keeper(pair.report.wal)
+    pair.answered(Salvage, NOTHING).answered(Promote, Promoted(WORDS)).answered(Confirm, CONFIRMED)
+    pair.sees(gone(), healthy(timeline=2, sync=DORMANT))
+    (row, *_), (report, *_) = await history(pair)
+    assert row[1].startswith("fallback") and "Write outage" not in report
+
+
+def test_keeper_gets_no_advice_while_the_primary_is_lost(pair):
+    pair.report = REFUSED
+    assert "To fix" not in pair.loses_primary().screen
+
+
+def test_step_for_a_primary_that_never_ran_quotes_why_it_was_not_started():
+    pair = Pair(replace(MANAGED, restart=True)).runs().keeps_seeing(STOPPED, gone(), polls=9)
+    pair.told(events.OperatorUnfences("ann", PG1))
+    masked = replace(FAILED, evidence=Evidence("the server did not start: its unit is masked"))
+    for _ in range(9):
+        if pair.asked(Unfence):
+            pair.answered(Unfence, masked)
+        pair.sees(STOPPED, gone(), after=5)
+    step = pair.status["next_steps"][0]
+    assert step["summary"] == "Fix what keeps pg1 from starting." and "masked" in step["detail"]
 
 
 async def test_identical_fallbacks_are_listed_separately(pair, history):
