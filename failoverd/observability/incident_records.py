@@ -139,7 +139,11 @@ def old_primary_of(records: TimedEntries) -> str | None:
     """
     if is_split(records) and len(losers := latest(records)) == 1:
         return losers[0].node  # An operator may have kept the side that failoverd did not favor.
-    named = [entry for _, entry in records if entry.old_primary]
+    kept = {entry.adopted for _, entry in records if is_split(records)}
+    sides = (entry.divergence for _, entry in records if entry.divergence)
+    if other := next((side.against for side in sides if side.node in kept), None):
+        return other
+    named = [e for _, e in records if e.old_primary and e.old_primary not in kept]
     named.sort(key=lambda entry: entry.to_state is StateName.SUSPECT)
     return named[0].old_primary if named else None
 

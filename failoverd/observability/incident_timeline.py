@@ -77,7 +77,10 @@ def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iter
     elif entry.answer == ANSWERS[results.Promoted] and entry.promoted_node == new:
         pass  # The action has only prepared a node that was already promoted.
     elif entry.answer in _STEP_TEXTS:
-        yield _STEP_TEXTS[entry.answer].format(old=old, new=new) + on_one_line(entry.archive_note)
+        # In a split brain, the fenced node need not be the one that was given up in the end.
+        fenced = entry.runs[0].node if entry.split and entry.runs else old
+        text = _STEP_TEXTS[entry.answer].format(old=fenced, new=new)
+        yield text + on_one_line(entry.archive_note)
     elif entry.answer == ANSWERS[results.Salvaged] and entry.salvaged_bytes:
         source = KEEPER if entry.keeper_bytes else old
         yield f"Copied {size(entry.salvaged_bytes)} of WAL from {source}"

@@ -13,6 +13,7 @@ from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.values import Instant, NodeName
 from failoverd.core.failover.adoption import promoted_node
+from failoverd.core.failover.kept_wal import frozen_keeper
 from failoverd.core.failover.slot_fates import left_behind, slot_fates
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.split_brain import stale_writers
@@ -140,11 +141,25 @@ def _promoted_node(after: Machine, outcome: IncidentOutcome | None) -> NodeName 
 
 
 def _with_waiting_commits(divergence: Divergence, machine: Machine) -> Divergence:
-    """Add how many of a node's commits waited without any receiver when it was last seen."""
+    """Add how many of a node's commits are known to have waited for a receiver in vain."""
+    if _has_no_receiver_beyond_fork(divergence, machine):
+        return replace(divergence, waiting_commits=divergence.commits)
     server = machine.view.report(divergence.node).last_server
     if server is None or not lacks_receivers(server):
         return divergence
     return replace(divergence, waiting_commits=min(server.sync_waiters, divergence.commits))
+
+
+def _has_no_receiver_beyond_fork(divergence: Divergence, machine: Machine) -> bool:
+    """Return whether the primary's commits waited, and no receiver got any of those counted."""
+    promise, kept = machine.memory.promise, frozen_keeper(machine)
+    if divergence.node != machine.memory.primary or promise is None or promise.bypasses:
+        return False
+    ends = {node: frozen.position for node, frozen in machine.frozen.items()}
+    others = machine.view.nodes.keys() - {divergence.node, divergence.against}
+    is_behind = all(node in ends and ends[node] <= divergence.fork for node in others)
+    is_kept_behind = kept.end <= divergence.fork if kept else machine.keeper_seen is None
+    return promise.is_dependable and is_behind and is_kept_behind
 
 
 def _was_restarted_unseen(before: Machine, after: Machine) -> bool:

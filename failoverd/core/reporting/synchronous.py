@@ -6,7 +6,7 @@ from failoverd.core.diagnosis.restores import shrunken_wal
 from failoverd.core.facts.clear_setting import clear_setting_command, last_facts
 from failoverd.core.facts.cluster import ServerFacts
 from failoverd.core.facts.keeper import KEEPER, KeeperReport, KeeperState, is_keeper
-from failoverd.core.facts.keeper_text import keeper_state_text
+from failoverd.core.facts.keeper_text import SET_ASIDE_FIX, keeper_state_text
 from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
 from failoverd.core.facts.values import Lsn, NodeName
 from failoverd.core.failover.kept_wal import keeper_name, observed_keeper
@@ -94,6 +94,8 @@ def keeper_fix(machine: Machine, policy: Policy) -> str:
     report = keeper_report(machine, policy)
     standbys = standbys_served_by_keeper(machine, policy)
     match report and report.state:
+        case KeeperState.FULL if report and report.set_aside:
+            return f"{report.set_aside[0]} takes up room, so {SET_ASIDE_FIX}"
         case KeeperState.FULL:
             catch_up = f"let {' or '.join(standbys)} catch up, or " if standbys else ""
             if report and report.is_at_max_size:

@@ -209,6 +209,19 @@ async def test_commits_of_the_node_that_was_kept_are_not_lost(pair, history, is_
     rows, reports = await history(pair.told(events.OperatorAdopts("ann", PG2)))
     assert [row[5] for row in rows] == ["unknown", "unknown"]
     assert not any("Data that only pg2 has" in report for report in reports)
+    assert PG2 not in [row[2] for row in rows] and "pg2 also" not in rows[0][1]
+
+
+@pytest.mark.parametrize(("kept_up_to", "waiting"), [(HERE, 7), (HERE + MB, 0)])
+def test_commits_that_no_receiver_has_are_counted_as_unacknowledged(pair, kept_up_to, waiting):
+    fence_with_wal_up_to(pair.keeps_seeing(STOPPED, WAITING, polls=2), HERE + MB)
+    pair.froze_keeper(kept(kept_up_to)).counted(PG1, PG2, commits=7, fork=Lsn(HERE))
+    assert pair.journal[-1].entry.divergence.waiting_commits == waiting
+
+
+def test_keeper_that_is_full_of_set_aside_wal_is_told_to_delete_that(pair):
+    screen = pair.runs(2, replace(FULL, set_aside=("set-aside-1",))).screen
+    assert "To fix: set-aside-1 takes up room" in " ".join(screen.split())
 
 
 def adopted(pair, confirmed=CONFIRMED):
