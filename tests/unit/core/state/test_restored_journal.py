@@ -27,7 +27,8 @@ def test_replaced_primary_cannot_be_unfenced_and_its_successor_can_be_adopted():
     assert "pg2 became the primary on timeline 2" in refusal
     assert way_out_of(cluster).command == "failoverd adopt pg2"
 
-    (start,) = sees_both_held(cluster.told(OperatorAdopts("root", PG2)), 2).asked(Restart)
+    assert sees_both_held(cluster.told(OperatorAdopts("root", PG2)), 2).asked(Restart) == []
+    (start,) = sees_both_held(cluster.fenced(), 2).asked(Restart)
     assert (start.node, start.as_primary, start.timeline, start.fenced) == (PG2, True, 2, {PG1})
 
 
