@@ -33,6 +33,7 @@ from failoverd.core.state.results import (
     NotConfigured,
     PrimaryPrepared,
     Redirected,
+    Refreshed,
     Result,
     StillAlive,
     TargetClosed,
@@ -137,6 +138,12 @@ def _checkpoint(world: World, effect: effects.Checkpoint) -> Done:
     return world, Checkpointed(EVIDENCE) if served else FAILED
 
 
+def _switch_wal(world: World, effect: effects.Refresh) -> Done:
+    """Answer the only refresh that occurs here. The model's WAL has no segments."""
+    served = world[effect.node].answers and not world[effect.node].recovery
+    return world, Refreshed(EVIDENCE) if served else FAILED
+
+
 def _confirm(world: World, effect: Confirm) -> Done:
     server = world[effect.candidate]
     if not server.answers or server.recovery or server.timeline <= effect.old_timeline:
@@ -154,6 +161,7 @@ WITHOUT_EPOCH: dict[type, Callable[[World, Any], Done]] = {
     effects.PreparePrimary: _equip,
     effects.MeasureDivergence: standbys.measured,
     effects.Checkpoint: _checkpoint,
+    effects.Refresh: _switch_wal,
     effects.Confirm: _confirm,
     effects.FreezeKeeper: keeper.freeze_keeper,
     effects.SetSynchronous: keeper.set_synchronous,
@@ -184,6 +192,5 @@ NOT_MODELLED = (
     effects.MaintainSlots,
     effects.RetainWal,
     effects.SalvageSlots,
-    effects.Refresh,
 )
 """The effects that only rolling restarts and logical slots use. The simulator covers them."""
