@@ -61,6 +61,10 @@ class WriteWatch:
     """When a primary last accepted writes, or else when this daemon began to watch."""
     _refused_since: Instant | None = None
     """Since when, after that, a primary has been seen to accept none."""
+    _is_start_unknown: bool = False
+    """Whether no primary has accepted writes since this daemon began to watch."""
+    _was_out_of_sight: bool = False
+    """Whether the outage was ever counted from `_accepted_at`, because its start was not seen."""
     _wal_end: tuple[Lsn, Instant] | None = None
     """The furthest WAL position that a server has shown, and when that was last confirmed."""
     _confirming_since: Instant | None = None
@@ -73,14 +77,21 @@ class WriteWatch:
         evidence = [*_acceptances(machine, commits_hang=may_hang), *self._follow_wal(machine)]
         evidence += self._follow_confirmation(machine)
         if self._accepted_at is None:
-            self._accepted_at = max(evidence, default=now)
+            self._accepted_at, self._is_start_unknown = max(evidence, default=now), not evidence
         elif evidence and max(evidence) > self._accepted_at:
             self._accepted_at, self._refused_since = max(evidence), None
+            self._is_start_unknown = self._was_out_of_sight = False
+        known = self._refused_since
         if _is_refusing(machine, commits_hang=commits_hang):
-            since = _failed_by(machine) or self._refused_since or hangs_since or now
+            since = _failed_by(machine) or known or hangs_since or now
             # A commit is only known to hang a few polls after it began to wait.
             self._accepted_at = min(self._accepted_at, hangs_since or self._accepted_at)
             self._refused_since = max(since, self._accepted_at)
+            # An unreachable primary may still serve other clients.
+            self._was_out_of_sight |= machine.diagnosis is Diagnosis.UNREACHABLE
+            self._was_out_of_sight |= known is not None and self._refused_since > known + 1
+        elif now - self._accepted_at >= DOWN_AFTER_S:
+            self._was_out_of_sight = True
 
     def _follow_confirmation(self, machine: Machine) -> Iterator[Instant]:
         """Yield a time after which a new primary has committed its test write.
@@ -124,30 +135,30 @@ class WriteWatch:
         refused_s = 0.0 if since is None else max(0.0, now.monotonic - since)
         unseen_s = refused_s if self._accepted_at is None else now.monotonic - self._accepted_at
         is_overdue, excuse = unseen_s >= limit_s, _excuse(machine, now, is_blocked=is_blocked)
+        # The stated length must not shrink, so an outage keeps the earlier of its two starts.
         if since is not None and unseen_s - refused_s < limit_s:
-            if machine.diagnosis is Diagnosis.UNREACHABLE:  # It may still serve other clients.
-                return WriteOutage(refused_s, _lasting(_UNSEEN, unseen_s), is_overdue, excuse)
-            return WriteOutage(refused_s, _lasting(_DOWN, refused_s), is_overdue, excuse)
+            text, seconds = (_UNSEEN, unseen_s) if self._was_out_of_sight else (_DOWN, refused_s)
+            return WriteOutage(refused_s, self._lasting(text, seconds), is_overdue, excuse)
         if not is_overdue:
             return None
         is_half_hung = machine.diagnosis is Diagnosis.HALF_HUNG
         if since is None and (is_half_hung or _turns_sessions_away(machine)):
-            return WriteOutage(unseen_s, _lasting(_TURNED_AWAY, unseen_s), is_overdue, excuse)
+            return WriteOutage(unseen_s, self._lasting(_TURNED_AWAY, unseen_s), is_overdue, excuse)
         if since is None and (witness := _witness(machine, policy)):
             alive = f"{witness} can still reach {machine.memory.primary}."
-            sentence = f"{alive} {_lasting(_UNVERIFIED, unseen_s)}"
+            sentence = f"{alive} {self._lasting(_UNVERIFIED, unseen_s)}"
             return WriteOutage(unseen_s, sentence, is_overdue, excuse, witness)
-        return WriteOutage(unseen_s, _lasting(_UNSEEN, unseen_s), is_overdue, excuse)
+        return WriteOutage(unseen_s, self._lasting(_UNSEEN, unseen_s), is_overdue, excuse)
+
+    def _lasting(self, text: str, seconds: float) -> str:
+        bound = "at least " if self._is_start_unknown else ""
+        return text.format(bound + span(float(int(seconds)))) if seconds >= 1 else ""
 
 
 _DOWN = "Writes have been down for {}."
 _UNSEEN = "No write has been seen for {}."
 _TURNED_AWAY = "Writes have been down for {} for new sessions."
 _UNVERIFIED = "Writes have been unverified for {}."
-
-
-def _lasting(text: str, seconds: float) -> str:
-    return text.format(span(float(int(seconds)))) if seconds >= 1 else ""
 
 
 def _acceptances(machine: Machine, *, commits_hang: bool) -> Iterator[Instant]:

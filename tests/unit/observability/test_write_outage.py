@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -194,6 +195,22 @@ def test_time_out_of_sight_is_not_claimed_as_downtime():
 def test_short_time_out_of_sight_counts_as_time_without_a_write():
     cluster = polled(polled(paused(), 10, gone(), gone()), 10, gone(), cut_off())
     assert "No write has been seen for 20 s." in cluster.status()["headline"][0]
+
+
+@pytest.mark.parametrize("first", ["lost host", "nothing answers", "hang", "smart shutdown"])
+def test_stated_length_of_an_outage_never_shrinks(first):
+    cluster, stated = paused().sees(healthy(), streaming()), []
+    for fault in [first] * 5 + ["crash"] * 3 + ["nothing answers"] * 4 + ["crash"] * 3:
+        outage = cluster.sees(*FAULTS[fault]).status()["write_outage"]
+        stated += map(int, re.findall(r"(\d+) s", outage["sentence"] if outage else ""))
+    assert stated and stated == sorted(stated)
+
+
+def test_new_daemon_states_only_a_lower_bound_until_it_has_seen_a_write():
+    cluster = Reported(POLICY, paused().restarted(away_s=13).machine, 200.0)
+    assert "down for at least 2 s." in polled(cluster, 3, dead(), cut_off()).status()["headline"][0]
+    polled(cluster.sees(healthy(), streaming()), 3, dead(), cut_off())
+    assert "down for 2 s." in cluster.status()["headline"][0]
 
 
 def test_maintenance_excuses_an_outage_for_as_long_as_it_was_announced():
