@@ -84,6 +84,8 @@ def repair_ssh(plan: StepPlan, node: NodeName, alternative: str = "") -> StepPla
         step = NextStep(Action.REPAIR_ACCESS, summary, node)
         return plan.waiting(obstacle) if plan.may_wait else plan.then(obstacle, step)
     summary = f"Repair failoverd's SSH access to {node}. `failoverd check` shows how."
+    if look.outcome in SILENT:
+        summary = f"Unless {node} is booting, repair its SSH server or the network path to it."
     detail = f"{error_detail(look.detail)} {alternative}".strip()
     step = NextStep(Action.REPAIR_ACCESS, summary, node, detail=detail)
     return plan.then(f"failoverd has no SSH access to {node}", step)

@@ -31,6 +31,7 @@ from failoverd.core.reconcile.rejoins import (
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.step_plan import StepPlan
 from failoverd.core.reporting.survivor_steps import (
+    error_detail,
     repair_login,
     repair_ssh,
     room_summary,
@@ -211,7 +212,8 @@ def _for_host(plan: StepPlan, node: NodeName) -> StepPlan | str | None:
         return None
     if node in memory.forked and look.outcome is Outcome.REJECTED:
         return None  # Its data cannot be read, so it is copied.
-    return repair_ssh(plan, node)
+    repaired = repair_ssh(plan, node)
+    return f"The host of {node} is slow to answer over SSH." if repaired.waits else repaired
 
 
 def _for_server(plan: StepPlan, node: NodeName) -> StepPlan | str | None:
@@ -342,7 +344,7 @@ def _for_running(plan: StepPlan, node: NodeName) -> StepPlan | str | None:
         return _rebuilt(plan, node, f"Copy {node} again, {obstacle.condition}.")
     if server is None:
         is_ours = Outcome.MISCONFIGURED in (report.fresh.outcome, report.held.outcome)
-        return repair_login(plan, node) if is_ours else None
+        return repair_login(plan, node) if is_ours else _for_silent(plan, node)
     if job is not None and job.attempt >= _PATIENT_ATTEMPTS and not server.streams:
         summary = f"Unless {node} begins to stream, make it a standby again."
         return _rejoined(plan, node, summary, _SETS_ASIDE.format(node))
@@ -357,3 +359,16 @@ def _for_running(plan: StepPlan, node: NodeName) -> StepPlan | str | None:
     if is_astray or (report.held_by_our_guard and not server.streams):
         return _rejoined(plan, node, f"Make {node} follow the primary.")
     return None
+
+
+def _for_silent(plan: StepPlan, node: NodeName) -> StepPlan | str | None:
+    """Return the step or the activity for a server that is silent, although its host was not."""
+    report, policy = plan.machine.view.report(node), plan.policy
+    if report.heard or report.fresh.outcome not in SILENT:
+        return None
+    heard_at = 0.0 if report.last_server is None else report.last_server.seen_at
+    if report.host.look.began_at - heard_at < policy.interval_s + policy.timeout_s:
+        return f"failoverd is probing the host of {node}."  # It may just have been lost too.
+    summary = f"Unless {node} is starting, repair its server or the network path to its port."
+    step = NextStep(Action.REPAIR_ACCESS, summary, node, detail=error_detail(report.fresh.detail))
+    return plan.then("", step)

@@ -226,9 +226,19 @@ def _repair_own_host(plan: StepPlan) -> StepPlan | None:
         step = NextStep(Action.REPAIR_ACCESS, summary, detail=error_detail(view.journal_failing))
         return plan.then("failoverd cannot save its state", step)
     if view.our_network_down:
-        step = NextStep(Action.REPAIR_ACCESS, "Repair the network of failoverd's host.")
-        return plan.then("the network of failoverd's host is down", step)
+        if not (plan.machine.in_procedure or _has_been_blind(plan)):
+            return plan  # The first probes on a host that has just booted often fail.
+        summary = "Repair the network of failoverd's host, or reduce its load."
+        return plan.then(
+            "every probe fails on failoverd's side", NextStep(Action.REPAIR_ACCESS, summary)
+        )
     return None
+
+
+def _has_been_blind(plan: StepPlan) -> bool:
+    machine = plan.machine
+    lasted_s = plan.now.monotonic - machine.entered_at
+    return isinstance(machine.state, Blocked) or lasted_s >= plan.policy.threshold_s
 
 
 def _while_down(plan: StepPlan) -> StepPlan:

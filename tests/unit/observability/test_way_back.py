@@ -18,7 +18,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.values import Epoch, WallTime
 from failoverd.core.policy import RejoinChoice
 from failoverd.core.readiness.fixes import as_root, here
-from failoverd.core.reporting.way_back import refused_commands
+from failoverd.core.reporting.way_back import refused_commands, way_back
 from failoverd.core.state.events import (
     Observed,
     OperatorMaintains,
@@ -38,6 +38,7 @@ from tests.support.builders import (
     gone,
     healthy,
     held_down,
+    hung,
     streaming,
     watching,
 )
@@ -80,6 +81,32 @@ def with_other_host_key(name, at):
 )
 def test_standby_that_does_not_work_has_a_step(node, expected):
     assert steps(watching(READY).sees(healthy(), node)) == [expected]
+
+
+@pytest.mark.parametrize("outcome", [Outcome.REFUSED, Outcome.LOST, Outcome.HOST_UNREACHABLE])
+def test_host_whose_sshd_is_not_up_yet_may_be_booting(outcome):
+    daemon = watching(READY).sees(healthy(), without_ssh(outcome))
+    (step,) = way_back(daemon.machine, daemon.now, READY).steps
+    assert step.summary.startswith("Unless pg2 is booting")
+
+
+def test_slow_host_after_a_failover_is_an_activity():
+    daemon = watching(READY).sees(healthy(), without_ssh(Outcome.TIMED_OUT))
+    back = way_back(daemon.machine, daemon.now, READY)
+    assert "slow to answer" in back.activity and not back.steps
+
+
+def test_silent_standby_gets_no_pointer_before_or_after_the_probe_of_its_host():
+    daemon = watching(READY)
+    before = daemon.machine.view.report(PG2)
+
+    def unprobed(name, at):
+        return replace(gone()(name, at), host=before.host, last_server=before.server)
+
+    document = status(daemon.sees(healthy(), unprobed))
+    assert "probing the host of pg2" in document["activity"] and not document["repair_steps"]
+    daemon.sees(healthy(), lambda *at: replace(hung()(*at), last_server=before.server), after=3)
+    assert steps(daemon) == ["repair_access"]
 
 
 def test_step_stays_between_the_probes_of_a_host():

@@ -106,7 +106,7 @@ def test_failover_in_progress_needs_no_step():
     ("fault", "obstacle"),
     [
         ({"journal_failing": "No space left"}, "failoverd cannot save its state"),
-        ({"our_network_down": True}, "the network of failoverd's host is down"),
+        ({"our_network_down": True}, "every probe fails on failoverd's side"),
     ],
 )
 def test_failoverds_own_host_is_repaired_first(fault, obstacle):
@@ -114,6 +114,13 @@ def test_failoverds_own_host_is_repaired_first(fault, obstacle):
     daemon.machine = replace(daemon.machine, view=replace(daemon.machine.view, **fault))
     way = way_out_of(daemon)
     assert (way.obstacle, lines_of(way)) == (obstacle, ["repair_access"])
+
+
+def test_first_failed_probes_of_a_new_daemon_do_not_blame_its_host():
+    daemon = watching(MANUAL).restarted(away_s=60).sees(gone(), gone())
+    view = replace(daemon.machine.view, our_network_down=True)
+    daemon.machine = replace(daemon.machine, view=view)
+    assert way_out_of(daemon) == WayOut()
 
 
 @pytest.mark.parametrize(
