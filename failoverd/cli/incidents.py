@@ -180,4 +180,4 @@ def _latest(rows: list[IncidentWithTimeline]) -> str:
     if not major:
         latest = f" To see the latest event: failoverd report {rows[0]['id']}" if rows else ""
         fail(f"No failover yet.{latest}")
-    return str(major[0]["id"])
+    return str(max(major, key=lambda row: row["began"])["id"])

@@ -61,7 +61,8 @@ class IncidentReader:
             for number, records in self._reader.fallbacks(cluster).items()
         ]
         incidents = [*begun, *suspicions, *fallbacks]
-        return sorted(incidents, key=lambda incident: str(incident["began"]), reverse=True)
+        # The listed time has whole seconds. Within one, the later decision is the newer incident.
+        return sorted(incidents, key=lambda i: (i["suspected"][:19], i["began"]), reverse=True)
 
     def document(self, cluster: str, number: Number) -> dict[str, Any] | None:
         records = self.records_of(cluster, number)

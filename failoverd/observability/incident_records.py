@@ -12,6 +12,7 @@ from failoverd.core.failover.election import Election
 from failoverd.core.reporting.bypassed_commits import with_unflushed
 from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
 from failoverd.core.state import results
+from failoverd.core.state.events import Trigger
 from failoverd.core.state.results import ANSWERS, Result
 from failoverd.core.state.states import StateName
 from failoverd.journal.records import TimedEntries
@@ -117,6 +118,17 @@ def confirmations_of(records: TimedEntries) -> list[JournalEntry]:
         for _, entry in records
         if entry.from_state is StateName.BLOCKED and entry.to_state is StateName.ELECTING
     ]
+
+
+def was_continued_by_operator(records: TimedEntries) -> bool:
+    """Return whether a command let an automatic failover go on."""
+    stages = (StateName.FENCING, StateName.ELECTING, StateName.SALVAGING, StateName.PROMOTING)
+    return any(
+        entry.trigger is not Trigger.AUTOMATIC
+        and entry.to_state in stages
+        and entry.to_state is not entry.from_state
+        for _, entry in records
+    )
 
 
 def is_unconfigured(records: TimedEntries, state: StateName) -> bool:

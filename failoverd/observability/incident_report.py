@@ -42,6 +42,7 @@ from failoverd.observability.incident_records import (
     rejoin_of,
     salvaged_bytes,
     slot_fates,
+    was_continued_by_operator,
 )
 from failoverd.observability.incident_summary import (
     FALLBACK,
@@ -231,7 +232,9 @@ def _figures(head: IncidentSummary, records: TimedEntries) -> Iterator[str]:
         yield f"- Recorded {head['ended'][:19].replace('T', ' ')} UTC"
     else:
         when = ", when failoverd noticed the fault," if was_noticed else ""
-        yield f"- Began {began} UTC{when} and {ended}; {head['trigger']}"
+        helped = head["trigger"] == "automatic" and was_continued_by_operator(records)
+        trigger = "started automatically, and continued by an operator" if helped else None
+        yield f"- Began {began} UTC{when} and {ended}; {trigger or head['trigger']}"
     if outage := outage_text(head):
         if head.get("outage_open"):
             outage += " (commits then still waited for a synchronous standby)"

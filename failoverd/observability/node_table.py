@@ -68,7 +68,7 @@ def node_state(node: NodeStatus) -> str:
     if (awaits_upgrade := node["awaits_upgrade"]) or node["changed"]:
         return "upgrade not finished" if awaits_upgrade else "changed, not accepted yet"
     if node.get("role") == "primary" and not node["expected_primary"]:
-        return "accepts writes"
+        return "unconfirmed primary"  # Its commits may only be waiting for a receiver.
     if (rejoin_in_s := node["rejoin_in_s"]) is not None:
         return f"rejoins within {span(rejoin_in_s)}"
     if node["stale"]:

@@ -107,7 +107,7 @@ def without_other_writers(plan: StepPlan, acting: StepPlan) -> Settled:
     `acting` is the same plan, after the steps that end a pause.
     """
     machine, node = plan.machine, plan.machine.other_writers[0]
-    obstacle = f"{node} accepts writes, but is not known as the primary"
+    obstacle = f"{node} is out of recovery, but is not known as the primary"
     primary = machine.memory.primary
     is_first = primary is None and machine.only_writer and not isinstance(machine.state, Blocked)
     if machine.paused_by is None and is_first:

@@ -165,7 +165,7 @@ def _promotion_during_pause(machine: Machine) -> Problem:
     if len(writers) > 1:
         sentence, hint = f"{listed(writers)} accept writes.", "`failoverd check` shows the fix."
         return Problem(Kind.PRIMARY, Level.CRITICAL, sentence, needs_operator=True, hint=hint)
-    sentence = f"{writers[0]} was promoted and accepts writes; do not start {primary}."
+    sentence = f"{writers[0]} was promoted; do not start {primary}."
     hint = f"After `failoverd resume{CLUSTER_OPTION}`, it is adopted if it has every commit."
     return Problem(Kind.PRIMARY, Level.CRITICAL, sentence, hint=hint)
 

@@ -14,6 +14,7 @@ from failoverd.core.reporting.step_report import report_step
 from failoverd.core.state import events
 from failoverd.core.state.effects import (
     Confirm,
+    Fence,
     MeasureDivergence,
     Promote,
     Redirect,
@@ -85,6 +86,8 @@ def history(tmp_path_factory):
         rows = incidents.listed("main")[::-1]
         reports = [incidents.text("main", row["id"], "full") for row in rows]
         assert all(incidents.explained_in_words("main", row["id"]) for row in rows)
+        times = [history_row(row)[0] for row in rows]
+        assert times == sorted(times)
         journal.close()
         return [history_row(row) for row in rows], reports
 
@@ -132,6 +135,18 @@ async def test_fallback_that_a_failover_ends_is_no_outage_of_its_own(pair, histo
     pair.sees(gone(), healthy(timeline=2, sync=DORMANT))
     (row, *_), (report, *_) = await history(pair)
     assert row[1].startswith("fallback") and "Write outage" not in report
+
+
+async def test_failover_that_needed_a_confirmation_is_not_called_automatic(pair, history):
+    pair.loses_primary().answered(Fence, FAILED).told(events.OperatorVouches("ann", PG1, "off"))
+    _, (*_, report) = await history(pair)
+    assert "started automatically, and continued by an operator" in report
+
+
+async def test_wait_is_listed_before_the_fallback_that_ended_it(pair, history):
+    pair.runs(4, REFUSED, has_standby=False, sync_waiters=3, waiting_xid=9)
+    rows, _ = await history(pair.runs(9, REFUSED, has_standby=False))
+    assert [row[1].split()[0] for row in rows] == ["commits", "fallback:"]
 
 
 def test_keeper_gets_no_advice_while_the_primary_is_lost(pair):

@@ -254,7 +254,7 @@ async def test_restart_after_a_refused_failover_covers_the_whole_outage(tmp_path
     )
     cluster.machine = replace(cluster.machine, restarts={PG1: restart})
     cluster.sees(primary(), standby())
-    assert (await history_of(cluster, tmp_path))[0] == ("restarted", "20.0 s", 20)
+    assert await history_of(cluster, tmp_path) == [("refused", "", 1), ("restarted", "20.0 s", 20)]
 
 
 async def test_outage_without_a_failover_lasts_until_commits_no_longer_hang(tmp_path):
@@ -657,7 +657,7 @@ def test_bound_of_a_switchover_excludes_the_load_balancer(responder, is_balanced
 
 def test_only_writer_is_not_described_as_a_second_one():
     cluster = reported().told(OperatorPause("ann")).sees(dead(), healthy(timeline=2))
-    assert node_state(cluster.status()["nodes"]["pg2"]) == "accepts writes"
+    assert node_state(cluster.status()["nodes"]["pg2"]) == "unconfirmed primary"
 
 
 def test_resume_is_pending_until_a_node_that_was_promoted_by_hand_is_the_primary():
