@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from click.testing import CliRunner
 
-from failoverd.cli import context
+from failoverd.cli import client, context
 from failoverd.cli.client import TimedOut, Unreachable
 from failoverd.cli.following import (
     SERVES,
@@ -14,6 +15,7 @@ from failoverd.cli.following import (
     status_despite_restart,
     was_reverted,
 )
+from failoverd.cli.main import cli
 from failoverd.core.diagnosis.diagnosis import FINE
 from tests.support.waiting_commands import healthy_status
 
@@ -101,3 +103,39 @@ def test_progress_is_printed_once_although_the_daemon_retries(obj, monkeypatch, 
     answer_with(monkeypatch, *(healthy_status(sentence=sentence) for sentence in sentences))
     follow(obj, lambda now: now["sentence"] == "Done.", 60)
     assert capsys.readouterr().out == "Fencing pg1.\nBlocked.\nDone.\n"
+
+
+def output_of(monkeypatch, line, *statuses):
+    """Run a command that the daemon accepts, and that then sees these statuses in turn."""
+    remaining = []
+
+    def ask(_daemon, method, where, *_, **__):
+        if method == "POST":
+            remaining[:] = statuses
+            return 200, {"ok": True}
+        status = remaining.pop(0) if remaining[1:] else next(iter(remaining), healthy_status())
+        return 200, {"clusters": [status]} if where.endswith("clusters") else status
+
+    monkeypatch.setattr(client, "ask_as_received", ask)
+    outcome = CliRunner().invoke(cli, ["--socket", "/nonexistent", *line.split()])
+    assert outcome.exit_code == 0, outcome.output
+    return outcome.output.splitlines()
+
+
+@pytest.mark.parametrize(
+    ("rejoin_in_s", "last_line"),
+    [
+        (0.0, "pg2 is stopped, and will rejoin as a standby by itself."),
+        (None, "pg2 is stopped. To bring it back as a standby: failoverd rejoin pg2"),
+    ],
+)
+def test_fence_says_whether_the_node_rejoins_by_itself(monkeypatch, rejoin_in_s, last_line):
+    stopped = healthy_status(nodes={"pg2": {"job": "quarantined", "rejoin_in_s": rejoin_in_s}})
+    assert output_of(monkeypatch, "fence pg2 --yes", stopped)[-1] == last_line
+
+
+def test_unfence_announces_no_primary_that_has_not_started(monkeypatch):
+    unstarted = healthy_status(diagnosis="crashed", sentence="pg1 is the primary.")
+    lines = output_of(monkeypatch, "unfence pg1 --yes", unstarted, healthy_status())
+    assert "pg1 is the primary." not in lines
+    assert lines[-2:] == ["Watching pg1.", "pg1 is the primary again."]
