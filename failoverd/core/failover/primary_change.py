@@ -78,7 +78,8 @@ def after_promotion(
         maintenance=maintenance,
         forked=forked,
         history=history,
-        may_have_diverged_peer=_is_synchronous(machine) and not _has_all_old_wal(confirming, state),
+        may_have_diverged_peer=machine.memory.may_have_diverged_peer
+        or (_is_synchronous(machine) and not _has_all_old_wal(confirming, state)),
         restore=None,
         promise=None,
         flushed={},

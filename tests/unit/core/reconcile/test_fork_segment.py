@@ -65,3 +65,13 @@ def test_no_switch_follows_if_the_old_primarys_wal_ends_at_the_fork():
 def test_switch_follows_any_adoption_by_command(adopted):
     daemon = with_keeper().keeps_seeing(gone(), adopted, polls=2).told(OperatorAdopts("ann", PG2))
     assert switches(daemon.keeps_seeing(STOPPED, NEW)) == [PG2]
+
+
+def test_switch_that_is_owed_outlasts_a_failover_without_loss():
+    daemon = with_keeper()
+    daemon.machine = replace(
+        daemon.machine, memory=replace(daemon.machine.memory, may_have_diverged_peer=True)
+    )
+    daemon.keeps_seeing(dead(), cut_off(), polls=3)
+    daemon = promoted(fence_with_wal_up_to(daemon).froze({PG2: HERE}))
+    assert switches(daemon.keeps_seeing(FENCED, NEW)) == [PG2]
