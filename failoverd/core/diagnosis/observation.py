@@ -192,11 +192,15 @@ def _remember_application_names(memory: Memory, view: ClusterView, policy: Polic
 def _is_connected(node: NodeName, memory: Memory, view: ClusterView, policy: Policy) -> bool:
     """Return whether a standby streams from the primary, although no sender had its name before.
 
-    Its report could otherwise be from just before it stopped.
+    Its report could otherwise be from just before it stopped. If standbys share a name, the
+    recorded progress does not tell which of them is away.
     """
     assert memory.primary is not None
-    report, progress = view.report(node), memory.keeping.get(node)
-    away_since = report.began_at if progress is None else progress.away_since
-    is_later = away_since is not None and away_since <= report.began_at
+    report, name = view.report(node), memory.name_on_primary(node)
+    namesakes = (p for n, p in memory.keeping.items() if memory.name_on_primary(n) == name)
+    is_later = node not in memory.keeping or any(
+        progress.away_since is not None and progress.away_since <= report.began_at
+        for progress in namesakes
+    )
     is_new = node not in memory.application_names
     return (is_new or is_later) and streams_directly(report, memory.primary, policy)

@@ -550,3 +550,17 @@ def test_lag_in_a_fallback_is_not_explained_by_the_loss_limits():
     daemon.sees(healthy(BEYOND, sync=WITH_KEEPER, senders=BOTH_ROWS), standby())
     why = wanted_standbys(daemon.machine, DeadManPolicy(ttl_s=3.0), daemon.now, policy)
     assert "the keeper's WAL begins only" in why
+
+
+@pytest.mark.parametrize("renamed", [PG2, PG3])
+def test_standby_that_shared_its_name_is_recognized_under_a_new_one(renamed):
+    def primary(names):
+        rows = (sender(node, "quorum", name=name) for node, name in names.items())
+        return healthy(sync=f'ANY 1 ("15/main", "{NAME}")', senders=(*rows, keeper_row()))
+
+    daemon = KeeperDaemon(replace(MANAGED, nodes=TRIO.nodes), report=keeper())
+    names = {PG2: "15/main", PG3: "15/main"}
+    daemon.keeps_seeing(primary(names), standby(), standby())
+    names[renamed] = "renamed"
+    daemon.keeps_seeing(primary(names), standby(), standby())
+    assert daemon.machine.memory.application_names == names
