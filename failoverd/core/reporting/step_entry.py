@@ -13,6 +13,7 @@ from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.values import Instant, NodeName
 from failoverd.core.failover.adoption import promoted_node
+from failoverd.core.failover.guarantee_holders import guarantee_holders, guarantees_to_honor
 from failoverd.core.failover.kept_wal import frozen_keeper
 from failoverd.core.failover.slot_fates import left_behind, slot_fates
 from failoverd.core.policy import Policy
@@ -84,7 +85,7 @@ def build_entry(step: StepFacts, kind: EntryKind, changes: Sequence[Change]) -> 
         server_log=() if confirmed is None else confirmed.server_log,
         server_log_unreadable="" if confirmed is None else confirmed.server_log_unreadable,
         split=number is not None and number in (before.split_brain, after.split_brain),
-        divergence=_with_waiting_commits(result.divergence, after)
+        divergence=_with_waiting_commits(result.divergence, after, policy)
         if isinstance(result, results.DivergenceMeasured)
         else None,
         observations=_observation_lines(before, after),
@@ -140,9 +141,9 @@ def _promoted_node(after: Machine, outcome: IncidentOutcome | None) -> NodeName 
     return None if node == after.memory.primary else node
 
 
-def _with_waiting_commits(divergence: Divergence, machine: Machine) -> Divergence:
+def _with_waiting_commits(divergence: Divergence, machine: Machine, policy: Policy) -> Divergence:
     """Add how many of a node's commits are known to have waited for a receiver in vain."""
-    if _has_no_receiver_beyond_fork(divergence, machine):
+    if _has_no_receiver_beyond_fork(divergence, machine, policy):
         return replace(divergence, waiting_commits=divergence.commits)
     server = machine.view.report(divergence.node).last_server
     if server is None or not lacks_receivers(server):
@@ -150,16 +151,20 @@ def _with_waiting_commits(divergence: Divergence, machine: Machine) -> Divergenc
     return replace(divergence, waiting_commits=min(server.sync_waiters, divergence.commits))
 
 
-def _has_no_receiver_beyond_fork(divergence: Divergence, machine: Machine) -> bool:
+def _has_no_receiver_beyond_fork(divergence: Divergence, machine: Machine, policy: Policy) -> bool:
     """Return whether the primary's commits waited, and no receiver got any of those counted."""
-    promise, kept = machine.memory.promise, frozen_keeper(machine)
-    if divergence.node != machine.memory.primary or promise is None or promise.bypasses:
+    memory, view, fork = machine.memory, machine.view, divergence.fork
+    promise, kept = memory.promise, frozen_keeper(machine)
+    if divergence.node != memory.primary or promise is None or promise.bypasses:
         return False
     ends = {node: frozen.position for node, frozen in machine.frozen.items()}
-    others = machine.view.nodes.keys() - {divergence.node, divergence.against}
-    is_behind = all(node in ends and ends[node] <= divergence.fork for node in others)
-    is_kept_behind = kept.end <= divergence.fork if kept else machine.keeper_seen is None
-    return promise.is_dependable and is_behind and is_kept_behind
+    ends[divergence.against] = fork
+    holders = (
+        guarantee_holders(guarantee, view, memory, policy, ends, kept)
+        for guarantee in guarantees_to_honor(memory)
+    )
+    is_lacking = any(named and named.refusal(fork, is_final=True) for named in holders)
+    return promise.is_dependable and not is_lacking
 
 
 def _was_restarted_unseen(before: Machine, after: Machine) -> bool:

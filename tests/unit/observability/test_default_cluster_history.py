@@ -234,6 +234,16 @@ def test_commits_that_no_receiver_has_are_counted_as_unacknowledged(pair, kept_u
     assert pair.journal[-1].entry.divergence.waiting_commits == waiting
 
 
+@pytest.mark.parametrize(("names", "waiting"), [("pg2", 7), ("ANY 1 (pg2, barman)", 0)])
+def test_commits_that_an_unknown_receiver_may_have_are_not_called_unacknowledged(names, waiting):
+    rows = standby_row(), keeper_row(name="barman")
+    pair = Pair(replace(MANAGED, synchronous_managed=False, keeper=False), report=None)
+    pair.keeps_seeing(healthy(sync=names, senders=rows), standby())
+    fence_with_wal_up_to(pair.keeps_seeing(STOPPED, promoted_by_hand(), polls=2), HERE + MB)
+    pair.counted(PG1, PG2, commits=7, fork=Lsn(HERE))
+    assert pair.journal[-1].entry.divergence.waiting_commits == waiting
+
+
 def test_keeper_that_is_full_of_set_aside_wal_is_told_to_delete_that(pair):
     screen = pair.runs(2, replace(FULL, set_aside=("set-aside-1",))).screen
     assert "To fix: set-aside-1 takes up room" in " ".join(screen.split())
