@@ -60,6 +60,12 @@ def fork_of(machine: Machine, node: NodeName) -> Lsn | None:
     return fork and min(fork, *(end for timeline, end in history if timeline >= memory.timeline))
 
 
+def had_recovery_target(machine: Machine, node: NodeName) -> bool:
+    """Return whether a promoted node may have forked before the end of the WAL that it received."""
+    server = machine.view.report(node).last_server
+    return server is not None and server.recovery_target
+
+
 # The cases that need no failover.
 
 
@@ -251,7 +257,10 @@ def _elect(
 
     The loss limits cover only what the old primary may have written unseen on a lost host.
     """
-    memory = machine.memory
+    memory, end = machine.memory, proof.wal_end if proof else None
+    if had_recovery_target(machine, node) and (end is None or end.end > fork):
+        why = "may have acknowledged commits beyond its recovery target"
+        return Election(None, None, None, {node: why})
     followers = [
         report.name
         for report in machine.view.others(machine.primary_report.name)

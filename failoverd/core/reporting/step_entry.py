@@ -12,7 +12,7 @@ from failoverd.core.diagnosis.outage import is_gap
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.values import Instant, NodeName
-from failoverd.core.failover.adoption import promoted_node
+from failoverd.core.failover.adoption import had_recovery_target, promoted_node
 from failoverd.core.failover.guarantee_holders import guarantee_holders, guarantees_to_honor
 from failoverd.core.failover.kept_wal import frozen_keeper
 from failoverd.core.failover.slot_fates import left_behind, slot_fates
@@ -158,6 +158,8 @@ def _has_no_receiver_beyond_fork(divergence: Divergence, machine: Machine, polic
     if divergence.node != memory.primary or promise is None or promise.bypasses:
         return False
     ends = {node: frozen.position for node, frozen in machine.frozen.items()}
+    if had_recovery_target(machine, divergence.against):
+        return False
     ends[divergence.against] = fork
     holders = (
         guarantee_holders(guarantee, view, memory, policy, ends, kept)

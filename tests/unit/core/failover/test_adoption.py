@@ -62,6 +62,7 @@ from tests.support.builders import (
     host,
     proof,
     report,
+    sender,
     server,
     streaming,
     watching,
@@ -165,6 +166,19 @@ def test_node_that_may_lack_commits_is_neither_followed_nor_stopped(cluster, fou
         assert not is_followed(daemon)
         assert not [*daemon.asked(Fence), *daemon.asked(Unguard), *daemon.asked(Unfence)]
     assert not is_followed(keeps_seeing(daemon.restarted(), STOPPED, NEW))
+
+
+@pytest.mark.parametrize(
+    ("has_target", "commits", "is_adopted"), [(False, 3, True), (True, 3, False), (True, 0, True)]
+)
+def test_only_receiver_lacks_what_it_acknowledged_beyond_its_recovery_target(
+    has_target, commits, is_adopted
+):
+    daemon = watching(primary=healthy(sync="pg2", senders=(sender(PG2, "sync"),)))
+    new = promoted_by_hand(recovery_target=has_target)
+    measured(fence_with_wal_up_to(keeps_seeing(daemon, STOPPED, new), BEYOND), commits)
+    assert bool(keeps_seeing(daemon, STOPPED, new).asked(Promote)) == is_adopted
+    assert not keeps_seeing(daemon, STOPPED, new, polls=40).asked(Fence) or is_adopted
 
 
 def test_disk_that_lacks_flushed_wal_does_not_show_that_nothing_is_lost():
