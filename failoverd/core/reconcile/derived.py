@@ -6,7 +6,8 @@ One kind protects synchronous commits (rule 5m). A node whose diverged WAL ends 
 the fork can connect to the primary, and reports its own position as flushed. If it is named, no
 commit waits until the primary has passed that position, even after the node has gone. The primary
 therefore leaves that segment. This sends up to 16 MB ahead of the next commit, so it waits until
-such a node is back. Source: SyncRepReleaseWaiters in src/backend/replication/syncrep.c.
+such a node is back, or the failover is a minute old. Source: SyncRepReleaseWaiters in
+src/backend/replication/syncrep.c.
 """
 
 from __future__ import annotations
@@ -25,6 +26,9 @@ from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import Refreshed
 
 RETRY_S = 30.0
+
+SWITCH_WITHIN_S = 60.0
+"""How long the switch waits for the node, which may return while the daemon is paused or down."""
 
 
 def update_derived(machine: Machine, policy: Policy) -> Machine:
@@ -57,7 +61,8 @@ def _could_diverged_node_connect(machine: Machine) -> bool:
     if job is not None and job.job is Job.EQUIPPING and not job.attempt:
         return False  # The slots that retain the fork's segment come first.
     left_out = (n for n, job in machine.jobs.items() if job.job in RECORDED | {Job.DIVERGED})
-    return any(r.answers or r.host.look.ok for r in map(machine.view.report, left_out))
+    is_due = machine.primary_report.began_at - memory.primary_since >= SWITCH_WITHIN_S
+    return any(is_due or r.answers or r.host.look.ok for r in map(machine.view.report, left_out))
 
 
 def record_refresh(machine: Machine, reply: Replied, effect: Refresh, _now: Now) -> Machine:

@@ -7,7 +7,7 @@ import pytest
 from failoverd.core.facts.cluster import ControlState, Guard
 from failoverd.core.facts.derived import Derived
 from failoverd.core.facts.values import Lsn
-from failoverd.core.reconcile.derived import RETRY_S
+from failoverd.core.reconcile.derived import RETRY_S, SWITCH_WITHIN_S
 from failoverd.core.state.effects import (
     Confirm,
     PreparePrimary,
@@ -49,6 +49,11 @@ def test_switch_waits_for_the_lost_host_and_is_repeated_until_it_succeeds():
     assert daemon.sees(FENCED, NEW, after=RETRY_S).asked(Refresh) not in ([], first)
     daemon.answered(Refresh, Refreshed(WORDS)).restarted()
     assert switches(daemon.keeps_seeing(FENCED, NEW)) == []
+
+
+def test_switch_waits_for_the_lost_host_only_for_a_minute():
+    daemon = promoted(with_keeper().powered_off()).keeps_seeing(gone(), NEW)
+    assert switches(daemon.sees(gone(), NEW, after=SWITCH_WITHIN_S)) == [PG2]
 
 
 def test_no_switch_follows_if_the_old_primarys_wal_ends_at_the_fork():
