@@ -337,7 +337,10 @@ def _switchover(by: str, body: dict[str, Any]) -> events.OperatorSwitchover:
     when = None if at is None else WallTime(at)
     site = _site(body, instead_of="to")
     lose_slots, force = parse_flag(body, "lose_slots"), parse_flag(body, "force")
-    return events.OperatorSwitchover(by, to, when, drill, lose_slots, site, force)
+    other_collation = parse_flag(body, "allow_other_collation")
+    if other_collation and (to is None or drill):
+        raise ValueError("allow_other_collation: expected the field to, and no drill")
+    return events.OperatorSwitchover(by, to, when, drill, lose_slots, site, force, other_collation)
 
 
 def _rebuild(by: str, body: dict[str, Any]) -> Command:

@@ -40,6 +40,11 @@ def _refuse_while_paused(status: Status) -> None:
 @click.option("--dry-run", is_flag=True, help="Show the steps and any obstacles; change nothing.")
 @verbose_option
 @click.option("--cancel", is_flag=True, help="Cancel a scheduled switchover, or stop a drill.")
+@click.option(
+    "--allow-other-collation",
+    is_flag=True,
+    help="With --to: accept a standby with another collation. Run REINDEX afterwards.",
+)
 @lose_slots_option
 @force_option
 @follows(SWITCHOVER_S)
@@ -55,6 +60,7 @@ def switchover(  # noqa: PLR0913 - one for each option
     dry_run: bool,
     verbose: bool,
     cancel: bool,
+    allow_other_collation: bool,
     lose_slots: bool,
     force: bool,
 ) -> None:
@@ -66,8 +72,7 @@ def switchover(  # noqa: PLR0913 - one for each option
     if cancel:
         obj.act("cancel", {}, "Cancelled: nothing is scheduled now.", why_needless=_not_scheduled)
         return
-    if to and site:
-        fail("--to and --site cannot be used together", EXIT_USAGE)
+    _check_target(to, site, allow_other_collation=allow_other_collation)
     if at is None:
         await_host_probes(obj)
     before, old = obj.with_primary()
@@ -78,7 +83,8 @@ def switchover(  # noqa: PLR0913 - one for each option
         require_redirected(before)
         return
     body: dict[str, Any] = {"to": to, "lose_slots": lose_slots, "force": force}
-    body |= {"site": site} if site else {}
+    options = {"site": site, "allow_other_collation": allow_other_collation}
+    body |= {name: value for name, value in options.items() if value}
     if dry_run:
         click.echo(write_pause_text(before, force=force))
         tell_dry_run(obj, {**body, "switchover": True}, verbose=verbose)
@@ -99,6 +105,13 @@ def switchover(  # noqa: PLR0913 - one for each option
         return
     obj.act("switchover", body, f"{plan}Accepted: switching over to {target}.")
     _follow_switchover(obj, old)
+
+
+def _check_target(to: str | None, site: str | None, *, allow_other_collation: bool) -> None:
+    if to and site:
+        fail("--to and --site cannot be used together", EXIT_USAGE)
+    if allow_other_collation and not to:
+        fail("--allow-other-collation needs --to", EXIT_USAGE)
 
 
 def _not_scheduled(status: Status) -> str:

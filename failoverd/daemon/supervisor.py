@@ -21,6 +21,7 @@ from failoverd.core.facts.dead_man import HostClockReading, Phase
 from failoverd.core.facts.values import Epoch, Instant, NodeName
 from failoverd.core.failover.fallback import awaits_probe_before_fallback
 from failoverd.core.failover.redirection import is_fencing_lost_host
+from failoverd.core.readiness.comparison.collations import nodes_with_other_collation
 from failoverd.core.readiness.comparison.missing_data import nodes_lacking_data
 from failoverd.core.readiness.end_to_end import Verification
 from failoverd.core.readiness.slot_survival import with_slot_obstacles
@@ -501,12 +502,14 @@ class Supervisor:
         host = None if primary is None else findings.hosts.get(primary)
         inventory = None if host is None else host.inventory
         changed = None if inventory == self.machine.memory.inventory else inventory
-        known = self.machine.memory.lacking_data
-        lacking = nodes_lacking_data(known, findings.comparisons)
+        memory = self.machine.memory
+        lacking = nodes_lacking_data(memory.lacking_data, findings.comparisons)
+        collations = nodes_with_other_collation(memory, view, findings.comparisons)
         self._queue.put_nowait(
             Observed(
                 view, self._target_probes.seen, changed, self._keeper.process.report,
-                None if lacking == known else lacking,
+                None if lacking == memory.lacking_data else lacking,
+                None if collations == memory.other_collations else collations,
             )
         )  # fmt: skip
 

@@ -106,6 +106,7 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
         has_watcher=bool(row.get("has_watcher")),
         is_host_shutting_down=bool(row.get("is_host_shutting_down")),
         read_only=row["read_only"] and not row["in_recovery"],
+        stays_read_only=row["read_only"] and row["in_recovery"],
         is_near_wraparound=bool(row.get("is_near_wraparound")),
         read_only_databases=tuple(row.get("read_only_databases") or ()),
         receiver=_receiver(receiver) if readable else None,

@@ -49,7 +49,7 @@ def survey_of(
     way = way_out(machine, now, policy)
     is_order = bool(way.steps) and isinstance(way.steps[0].event, OperatorFailover)
     is_order = is_order and not isinstance(machine.state, Blocked)
-    by_hand = way.command if is_order and not orders_loss(way.steps[0]) else ""
+    by_hand = way.command if is_order and not orders_loss(way.steps[0], machine) else ""
     # Otherwise each check has a more specific fix. A server may be down on purpose in a pause.
     is_stuck = isinstance(machine.state, Blocked) or not machine.memory.primary
     is_disputed = is_displaced(machine) or bool(machine.stopped_successor)

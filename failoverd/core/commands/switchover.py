@@ -33,6 +33,7 @@ def apply_switchover(
         home = machine.memory.primary if command.drill else None
         when = at if at is not None else WallTime(now.wall)
         plan = Scheduled(by, to, when, home, command.lose_slots, command.site, command.force)
+        plan = replace(plan, allow_other_collation=command.allow_other_collation)
         machine = replace(machine, scheduled=plan, plan_ended="")
     return machine, state
 

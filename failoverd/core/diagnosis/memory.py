@@ -295,6 +295,8 @@ class Memory:
     """The primary's objects that physical replication does not carry, such as unlogged tables."""
     lacking_data: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
     """The nodes that lacked pages of a table or index when they were last compared as standbys."""
+    other_collations: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
+    """The standbys that may sort text differently, as of their last comparison with a primary."""
     keep_from: Lsn | None = stored(None, added=True, lazy=True)
     """The position from which the keeper holds WAL, because a standby may lack it.
 

@@ -347,6 +347,8 @@ class ServerFacts:
     allows_alter_system: bool = stored(True, added=True)
     remote_apply_defaults: tuple[SyncBypass, ...] = stored((), added=True)
     """Where `synchronous_commit` is `remote_apply`. The keeper cannot acknowledge such commits."""
+    stays_read_only: bool = stored(False, added=True)
+    """`default_transaction_read_only` on a standby, which its promotion does not turn off."""
 
     @property
     def is_unused(self) -> bool:

@@ -283,7 +283,7 @@ def _elect(
         wanted=node,
         curable=False,
         from_keeper=False,
-        remote_sources=frozenset(),
+        wal_sources=frozenset(),
         may_leave_site=True,
     )
     timelines = {**memory.standby_timelines, **dict.fromkeys(followers, memory.timeline)}

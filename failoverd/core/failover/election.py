@@ -4,12 +4,13 @@ The eligible standbys (eligibility.py) are ranked (ranking.py). The first one wi
 its promotion would lose is acceptable (acceptable_loss.py).
 
 Only standbys on the primary's history are ranked, on whichever of its timelines they are. One that
-has departed from it is a last resort, which needs an operator's command (rule 2c).
+has departed from it is a last resort, which needs an operator's command (rule 2c). One that gives
+wrong results needs a command that names it (rule 38).
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 
 from failoverd.core.diagnosis.memory import Memory
@@ -33,7 +34,9 @@ from failoverd.core.failover.eligibility import (
     logins_locked,
     postmaster_suspended,
     ssh_refused,
+    stays_read_only,
     why_ineligible,
+    why_unfit,
 )
 from failoverd.core.failover.guarantee_holders import (
     GuaranteeHolders,
@@ -93,13 +96,14 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
     promised = frozenset(name for guarantee in guarantees for name in guarantee.promised)
     ranked: list[CandidateRank] = []
     servers = {n: view.report(n).server or view.report(n).last_server for n in positions}
+    unfit = [n for n in positions if why_unfit(n, memory) or stays_read_only(n, view, memory)]
     for name, position in positions.items():
         exclusion = _why_excluded(name, memory, policy, terms)
         if exclusion is not None:
             refused[name] = exclusion
             continue
         rank = rank_candidate(name, position, servers, memory, policy, promised, view)
-        reach = _reach(rank, positions, terms)
+        reach = _reach(rank, positions, terms, unfit)
         ranked.append(replace(rank, reach=reach, had_slot_copy=name == terms.slots_copied_to))
     ranked.sort(key=lambda rank: rank.key)
     former = _former_positions(confirmed, memory, view, terms)
@@ -223,13 +227,19 @@ def _why_successor_may_exist(
     return f"may have followed {listed(sorted(silent))} as a newer primary" if silent else None
 
 
-def _reach(rank: CandidateRank, positions: Mapping[NodeName, Lsn], terms: ElectionTerms) -> Lsn:
+def _reach(
+    rank: CandidateRank,
+    positions: Mapping[NodeName, Lsn],
+    terms: ElectionTerms,
+    unfit: Collection[NodeName],
+) -> Lsn:
     """Return the WAL position that a standby can reach without the old primary's disk."""
     ends = [rank.position]
     if terms.keeper is not None and terms.from_keeper and terms.keeper.continues(rank.position):
         ends.append(terms.keeper.end)
-    if not rank.is_remote:
-        ends += [positions[node] for node in terms.remote_sources & positions.keys()]
+    sources = terms.wal_sources & positions.keys()
+    # A standby in another site gets WAL only from one that cannot win in its place.
+    ends += [positions[node] for node in sources if not rank.is_remote or node in unfit]
     return max(ends)
 
 
@@ -287,6 +297,8 @@ def _why_excluded(
         return f"is in maintenance (to end it: failoverd maintenance off {name})"
     if terms.wanted is not None and name != terms.wanted:
         return f"is not the requested node ({terms.wanted})"
+    if terms.wanted is None and (why := why_unfit(name, memory)):
+        return why
     if node.site != policy.site_of(memory.primary) and not terms.may_leave_site:
         return f"is in site {node.site}, and failover.across_sites is manual"
     return terms.passed_over.get(name)

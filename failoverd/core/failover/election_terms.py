@@ -6,10 +6,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.facts.cluster import ClusterView
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.evidence import FenceProof, Frozen
 from failoverd.core.facts.keeper import KeptWal
 from failoverd.core.facts.values import NodeName
+from failoverd.core.failover.eligibility import stays_read_only, why_unfit
 from failoverd.core.policy import Policy
 
 
@@ -65,8 +67,8 @@ class ElectionTerms:
     salvaged: NodeName | None = None
     """A standby whose WAL was read to its end after a copy, so that its position is known."""
     may_leave_site: bool = True
-    remote_sources: frozenset[NodeName] = frozenset()
-    """The standbys in other sites whose WAL can still be copied to one in the primary's site."""
+    wal_sources: frozenset[NodeName] = frozenset()
+    """The standbys whose WAL can still be copied to a standby that is preferred to them."""
     passed_over: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
     """Like `kept_out`, but the WAL positions of these standbys still count for rule 5."""
     slots_copied_to: NodeName | None = None
@@ -76,7 +78,15 @@ class ElectionTerms:
     """Whether no standby can receive more WAL, even before it is frozen."""
 
 
-def remote_sources(memory: Memory, policy: Policy) -> frozenset[NodeName]:
-    """Return the nodes outside the primary's site, if their WAL may be salvaged."""
+def wal_sources(view: ClusterView, memory: Memory, policy: Policy) -> frozenset[NodeName]:
+    """Return the standbys that should hand over their WAL instead of winning with it.
+
+    They are in another site than the primary, are unfit, or would stay read-only.
+    """
     site = policy.site_of(memory.primary)
-    return frozenset(n for n, node in policy.nodes.items() if policy.salvage and node.site != site)
+    return frozenset(
+        name
+        for name, node in policy.nodes.items()
+        if policy.salvage and name != memory.primary
+        if node.site != site or why_unfit(name, memory) or stays_read_only(name, view, memory)
+    )

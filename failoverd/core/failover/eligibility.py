@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.diagnosis.standby_history import Departure, own_timeline, position_on_history
 from failoverd.core.diagnosis.starting_standby import is_replaying_own_wal
-from failoverd.core.facts.cluster import NodeReport, Outcome, ServerFacts
+from failoverd.core.facts.cluster import ClusterView, NodeReport, Outcome, ServerFacts
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.evidence import Frozen
 from failoverd.core.facts.values import Lsn, NodeName, Timeline
@@ -103,6 +103,29 @@ def why_ineligible(server: ServerFacts, memory: Memory) -> str | None:
     if server.version // 10000 != memory.version // 10000:
         return f"runs PostgreSQL {server.version // 10000}, not {memory.version // 10000}"
     return why_it_would_stop(server, memory)
+
+
+OTHER_COLLATION = "has another collation than the primary"
+READ_ONLY = "has default_transaction_read_only on"
+
+
+def why_unfit(name: NodeName, memory: Memory) -> str:
+    """Return why the standby is known to give wrong results, or "" (rule 38).
+
+    Its WAL is intact, so it still acknowledges commits, and can supply them to another standby.
+    """
+    if name in memory.lacking_data:
+        return "lacks table data that the primary has"
+    return OTHER_COLLATION if name in memory.other_collations else ""
+
+
+def stays_read_only(name: NodeName, view: ClusterView, memory: Memory) -> bool:
+    """Return whether the standby would reject writes that the primary has accepted."""
+    standby, primary = (
+        view.report(node).server or view.report(node).last_server
+        for node in (name, memory.primary or name)
+    )
+    return standby is not None and standby.stays_read_only and not (primary and primary.read_only)
 
 
 def _why_timeline_unfit(timeline: Timeline, report: NodeReport, memory: Memory) -> str | None:

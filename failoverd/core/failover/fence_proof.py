@@ -20,7 +20,7 @@ from failoverd.core.facts.values import Instant, Lsn, NodeName, Now
 from failoverd.core.failover.adoption import needs_no_fence, promoted_node, why_not_to_adopt
 from failoverd.core.failover.crash_restart_safety import down_cause, why_not_restart
 from failoverd.core.failover.election import Election
-from failoverd.core.failover.eligibility import eligible_position
+from failoverd.core.failover.eligibility import eligible_position, stays_read_only
 from failoverd.core.failover.incident_elections import (
     final_election,
     is_disk_readable,
@@ -213,8 +213,8 @@ def standbys_to_await(state: Electing, machine: Machine, policy: Policy) -> froz
     is_complete = election.position == proof.wal_end.end
     if winner is None or not is_complete or policy.site_of(winner) != site:
         return pending
-    is_last_resort = winner in machine.memory.lacking_data or _is_delayed(machine, winner)
-    return pending if is_last_resort else frozenset()
+    is_read_only = stays_read_only(winner, machine.view, machine.memory)
+    return pending if is_read_only or _is_delayed(machine, winner) else frozenset()
 
 
 def _is_delayed(machine: Machine, node: NodeName) -> bool:

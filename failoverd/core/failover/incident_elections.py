@@ -11,7 +11,7 @@ from failoverd.core.facts.evidence import FenceProof, Frozen, ProofKind
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.values import NodeName
 from failoverd.core.failover.election import Election, elect
-from failoverd.core.failover.election_terms import ElectionTerms, remote_sources
+from failoverd.core.failover.election_terms import ElectionTerms, wal_sources
 from failoverd.core.failover.kept_wal import frozen_keeper, observed_keeper
 from failoverd.core.policy import Policy
 from failoverd.core.state.jobs import Job
@@ -146,7 +146,7 @@ def _trial_terms(
     rebooting = kept_out.keys() & machine.memory.shut_down_standbys
     kept_out |= dict.fromkeys(rebooting, "rejoins only when its host has booted")
     terms = election_terms(incident, policy, proof, None)
-    terms = replace(terms, remote_sources=_useful_sources(machine, policy))
+    terms = replace(terms, wal_sources=_useful_sources(machine, policy))
     is_gone = proof is not None or machine.diagnosis is Diagnosis.UNREACHABLE
     terms = replace(terms, divergences=machine.measured_divergences, is_primary_gone=is_gone)
     if _are_all_stranded(machine, policy, only_local=not terms.may_leave_site):
@@ -163,7 +163,7 @@ def _are_all_stranded(machine: Machine, policy: Policy, *, only_local: bool) -> 
 
 def _useful_sources(machine: Machine, policy: Policy) -> frozenset[NodeName]:
     is_useless = _are_all_stranded(machine, policy, only_local=True)
-    return frozenset() if is_useless else remote_sources(machine.memory, policy)
+    return frozenset() if is_useless else wal_sources(machine.view, machine.memory, policy)
 
 
 def stops_within_s(policy: Policy) -> float:
@@ -209,7 +209,7 @@ def final_terms(
     tried = () if incident is None else incident.not_salvaged
     terms = election_terms(incident, policy, proof, frozen)
     terms = replace(terms, keeper=frozen_keeper(machine), from_keeper=KEEPER not in tried)
-    terms = replace(terms, remote_sources=_useful_sources(machine, policy) - set(tried))
+    terms = replace(terms, wal_sources=_useful_sources(machine, policy) - set(tried))
     terms = replace(terms, divergences=machine.measured_divergences)
     if incident is not None and incident.slot_copies:
         node = incident.slot_copies[-1].node

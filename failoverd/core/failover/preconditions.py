@@ -16,6 +16,7 @@ from failoverd.core.facts.cluster import SILENT
 from failoverd.core.facts.values import NodeName, Now, in_seconds
 from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.failover.election import Election
+from failoverd.core.failover.eligibility import READ_ONLY, stays_read_only
 from failoverd.core.failover.incident_elections import trial_election
 from failoverd.core.failover.kept_wal import observed_keeper
 from failoverd.core.failover.stalled_primary import was_repeated, with_stall_terms
@@ -102,6 +103,8 @@ def _why_await_boot(
         return ""
     if machine.view.report(successor).host.look.outcome in SILENT:
         return f"the host of {successor} does not respond"
+    if stays_read_only(successor, machine.view, machine.memory):
+        return f"{successor} {READ_ONLY}"
     if would_wait_without(machine, policy, successor, [primary], at_once=True):
         return f"nothing could acknowledge the commits of {successor}"
     return ""
@@ -198,6 +201,8 @@ def why_restart_instead(machine: Machine, now: Now, policy: Policy) -> str:
         return election.sentence
     if _lacks_removed_wal(election, machine):
         return f"{election.candidate} lacks WAL that the primary has already removed"
+    if stays_read_only(election.candidate, machine.view, machine.memory):
+        return f"{election.candidate} {READ_ONLY}"
     limited = _refused_by_rate_limit(machine, now, policy)
     return "" if limited is None else limited.why
 

@@ -4,7 +4,7 @@ The standby that has received the most WAL wins, since it holds the most acknowl
 are broken in this order: a standby that the others can follow, a synchronous standby, the same
 collations as the old primary, more of its logical slots, less WAL to replay (in steps of 16 MB),
 streaming directly from the primary, a higher `priority`, and finally the name. A deliberately
-delayed standby ranks after the others, and one that is known to lack table data ranks last. Their
+delayed standby ranks after the others, and one that would stay read-only ranks last. Their
 extra WAL is salvaged. So is that of a standby in another site, which therefore wins only if its WAL
 cannot be copied.
 """
@@ -18,7 +18,7 @@ from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ClusterView, ServerFacts
 from failoverd.core.facts.logical_slots import logical, obstacle_to
 from failoverd.core.facts.values import Lsn, NodeName
-from failoverd.core.failover.eligibility import limits_below
+from failoverd.core.failover.eligibility import READ_ONLY, limits_below, stays_read_only
 from failoverd.core.policy import Policy
 
 BACKLOG_STEP_BYTES = 16 * 1024 * 1024
@@ -28,7 +28,7 @@ BACKLOG_STEP_BYTES = 16 * 1024 * 1024
 class CandidateRank:
     name: NodeName
     position: Lsn
-    lacks_data: bool
+    is_read_only: bool
     delayed: bool
     stranded: int
     """How many standbys could not follow this one, because of a lower `max_connections` or such."""
@@ -40,7 +40,7 @@ class CandidateRank:
     sorts_alike: bool
     """Whether the standby has the same collation versions as the old primary.
 
-    If they differ, text indexes must be rebuilt after a promotion.
+    This matters until the next comparison has shown whether those collations are in use.
     """
     backlog_bytes: int
     """WAL received but not yet replayed. A promotion must replay it first."""
@@ -49,7 +49,7 @@ class CandidateRank:
     lost_slots: int = 0
     """How many of the old primary's logical slots the standby would lack."""
     reach: Lsn = field(default_factory=lambda: Lsn(0))
-    """How far its WAL would reach after a copy from the keeper or from another site."""
+    """How far its WAL would reach after a copy from the keeper or from another standby."""
     is_remote: bool = False
     had_slot_copy: bool = False
     """Whether a copy of logical slots was tried. Choosing another standby would repeat it."""
@@ -61,7 +61,7 @@ class CandidateRank:
     @property
     def key(self) -> tuple[int | NodeName, ...]:
         return (
-            2 if self.lacks_data else int(self.delayed),
+            2 if self.is_read_only else int(self.delayed),
             -self.reach.bytes,
             self.is_remote,
             -self.position.bytes,
@@ -97,7 +97,7 @@ def rank_candidate(
     return CandidateRank(
         name=name,
         position=position,
-        lacks_data=name in memory.lacking_data,
+        is_read_only=stays_read_only(name, view, memory),
         delayed=server is not None and server.apply_delay_ms > 0,
         stranded=sum(bool(other and limits_below(other, required)) for other in standbys.values()),
         promised=not promised or name in promised,
@@ -116,8 +116,8 @@ def rank_candidate(
 
 def why_ranked_lower(other: CandidateRank, first: CandidateRank) -> str:
     """Return why `other` ranks below the chosen standby, `first`."""
-    if other.lacks_data and not first.lacks_data:
-        return "lacks table data that the primary had"
+    if other.is_read_only and not first.is_read_only:
+        return READ_ONLY
     if other.delayed and not first.delayed:
         return "is a delayed standby (recovery_min_apply_delay)"
     if other.is_remote and not first.is_remote:

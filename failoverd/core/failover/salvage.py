@@ -16,7 +16,7 @@ from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.loss_statement import as_unverified
 from failoverd.core.facts.values import Lsn, NodeName, Timeline, TimelineHistory
 from failoverd.core.failover.election import Election, elect
-from failoverd.core.failover.election_terms import remote_sources
+from failoverd.core.failover.election_terms import wal_sources
 from failoverd.core.failover.fence_proof import fence_after_expiry, go_back, with_wal_end
 from failoverd.core.failover.incident_elections import final_election, final_terms, is_disk_readable
 from failoverd.core.failover.kept_wal import checked_against_keeper, frozen_keeper
@@ -220,7 +220,7 @@ def promote_or_revert(
     salvaged = None if carried_to is None else state.candidate
     # The loss that the election expected may have counted on WAL that is not the old primary's.
     positions = _frozen_on_history(machine)
-    sources = remote_sources(machine.memory, policy) & positions.keys()
+    sources = wal_sources(machine.view, machine.memory, policy) & positions.keys()
     remote = {node: positions[node] for node in sources}
     ends = [*remote.values(), *([] if terms.keeper is None else [terms.keeper.end])]
     lacks_kept_wal = any(state.position < end for end in ends)
@@ -237,8 +237,8 @@ def promote_or_revert(
         frozen[state.candidate] = replace(standby, position=wal_reach, timeline=timeline)
     # A promotion request cannot be revoked, so none goes to a site that was cut off meanwhile.
     silent = {n for n in remote if n != state.candidate and not machine.view.report(n).answers}
-    ahead = {n for n in terms.remote_sources & sources if remote[n] > wal_reach} - silent
-    terms = replace(terms, frozen=frozen, salvaged=salvaged, remote_sources=frozenset())
+    ahead = {n for n in terms.wal_sources & sources if remote[n] > wal_reach} - silent
+    terms = replace(terms, frozen=frozen, salvaged=salvaged, wal_sources=frozenset())
     if ahead and policy.site_of(state.candidate) == policy.site_of(state.proof.node):
         others = dict.fromkeys(frozen.keys() - ahead, "")
         election = elect(machine.view, machine.memory, policy, replace(terms, passed_over=others))

@@ -16,7 +16,13 @@ from failoverd.core.diagnosis.streaming import streams_directly
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.values import NodeName, Now, WallTime
 from failoverd.core.failover.election import Election, elect
-from failoverd.core.failover.election_terms import ElectionTerms, remote_sources
+from failoverd.core.failover.election_terms import ElectionTerms, wal_sources
+from failoverd.core.failover.eligibility import (
+    OTHER_COLLATION,
+    READ_ONLY,
+    stays_read_only,
+    why_unfit,
+)
 from failoverd.core.failover.incident_elections import trial_election
 from failoverd.core.failover.logical_slots import why_slots_forbid
 from failoverd.core.failover.preconditions import incident_by_order, start_failover
@@ -37,11 +43,11 @@ from failoverd.core.state.events import (
     Replied,
     Trigger,
 )
-from failoverd.core.state.jobs import after_closing
+from failoverd.core.state.jobs import Scheduled, after_closing
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import STALE_EPOCH, Checkpointed, EffectFailed
 from failoverd.core.state.rolling_restart import RollingStep
-from failoverd.text import as_sentence, capital, listed, size
+from failoverd.text import as_sentence, capital, listed, shell_word, size
 
 GRACE_S = 60.0
 """A scheduled switchover is canceled if it cannot start within this time."""
@@ -60,7 +66,12 @@ def no_such_site(site: str, policy: Policy) -> str:
 
 
 def obstacles(
-    machine: Machine, to: NodeName | None, policy: Policy, *, lose_slots: bool = False
+    machine: Machine,
+    to: NodeName | None,
+    policy: Policy,
+    *,
+    lose_slots: bool = False,
+    allow_other_collation: bool = False,
 ) -> tuple[str, ...]:
     """Return every reason why a switchover cannot start now. The result is empty if it can."""
     primary = machine.memory.primary
@@ -82,7 +93,22 @@ def obstacles(
         " replication: {user: ...}": not policy.can_rejoin,
     }
     present = (obstacle for obstacle, holds in conditions.items() if holds)
-    return (*present, *_candidate_obstacles(machine, to, policy, lose_slots=lose_slots))
+    unfit = _why_unfit_successor(machine, to, allow_other_collation=allow_other_collation)
+    return (*present, *unfit, *_candidate_obstacles(machine, to, policy, lose_slots=lose_slots))
+
+
+def _why_unfit_successor(
+    machine: Machine, to: NodeName | None, *, allow_other_collation: bool
+) -> tuple[str, ...]:
+    """Return why a named standby must not take over in planned work, although a failover could."""
+    why = "" if to is None else why_unfit(to, machine.memory)
+    if to is None or not why:
+        return ()
+    if why != OTHER_COLLATION:
+        return (f"{to} {why} (to repair it: failoverd rebuild {shell_word(to)})",)
+    command = f"failoverd switchover --to {shell_word(to)} --allow-other-collation"
+    advice = f"if you will run REINDEX afterwards: {command}"
+    return () if allow_other_collation else (f"{to} {why} ({advice})",)
 
 
 def _host_problem(machine: Machine, node: NodeName) -> str:
@@ -121,7 +147,7 @@ def _elect(machine: Machine, to: NodeName | None, policy: Policy, site: str = ""
     # A clean shutdown and the old disk prove that nothing is lost, even if standbys are down.
     curable = policy.salvage and policy.disk_first
     terms = ElectionTerms(policy.switchover_max_lag_bytes, to, curable=curable, kept_out=kept_out)
-    terms = replace(terms, remote_sources=remote_sources(machine.memory, policy))
+    terms = replace(terms, wal_sources=wal_sources(machine.view, machine.memory, policy))
     if lacking := {n: "lacks slots" for n in direct if why_slots_forbid(machine, n, policy)}:
         preferring = replace(terms, kept_out={**kept_out, **lacking})
         if (election := elect(machine.view, machine.memory, policy, preferring)).candidate:
@@ -172,6 +198,7 @@ def _candidate_obstacles(
         f"{name} {behind}": lag is None or lag > max_lag,
         f"{name} still has {size(backlog)} of WAL to replay": lag is not None
         and lag <= max_lag < backlog,
+        f"{name} {READ_ONLY}": stays_read_only(name, machine.view, machine.memory),
         why_slots_forbid(machine, name, policy): not lose_slots,
     }
     return tuple(obstacle for obstacle, holds in conditions.items() if obstacle and holds)
@@ -211,7 +238,14 @@ def refuse_switchover(machine: Machine, command: OperatorSwitchover, policy: Pol
             command.to not in policy.nodes or command.to == machine.memory.primary
         )
         return obstacles(machine, command.to, policy)[0] if unknown else None
-    return "; ".join(obstacles(machine, command.to, policy, lose_slots=command.lose_slots)) or None
+    reasons = obstacles(
+        machine,
+        command.to,
+        policy,
+        lose_slots=command.lose_slots,
+        allow_other_collation=command.allow_other_collation,
+    )
+    return "; ".join(reasons) or None
 
 
 def due_switchover(machine: Machine, now: Now, policy: Policy) -> states.Fencing | None:
@@ -228,11 +262,23 @@ def due_switchover(machine: Machine, now: Now, policy: Policy) -> states.Fencing
         to, must_wait = plan.home, machine.memory.primary == plan.home or bool(machine.jobs)
     if must_wait or _is_postponed(machine, now):
         return None
-    if obstacles(machine, to, policy, lose_slots=plan.lose_slots):
+    if _obstacles_to_plan(machine, plan, to, policy):
         return None
     command = OperatorSwitchover(plan.by, to, lose_slots=plan.lose_slots, force=plan.force)
     state = start_switchover(machine, command, now, policy)
     return None if isinstance(state, states.Blocked) else state
+
+
+def _obstacles_to_plan(
+    machine: Machine, plan: Scheduled, to: NodeName | None, policy: Policy
+) -> tuple[str, ...]:
+    return obstacles(
+        machine,
+        to,
+        policy,
+        lose_slots=plan.lose_slots,
+        allow_other_collation=plan.allow_other_collation,
+    )
 
 
 def _is_postponed(machine: Machine, now: Now) -> bool:
@@ -247,7 +293,7 @@ def drill_obstacles(machine: Machine, policy: Policy) -> tuple[str, ...]:
         return ()
     if machine.incident is not None or machine.jobs:
         return ()
-    return obstacles(machine, plan.home, policy, lose_slots=plan.lose_slots)
+    return _obstacles_to_plan(machine, plan, plan.home, policy)
 
 
 def update_schedule(machine: Machine, now: Now, policy: Policy) -> Machine:
@@ -259,7 +305,7 @@ def update_schedule(machine: Machine, now: Now, policy: Policy) -> Machine:
     if plan.home is None:
         if now.wall > plan.at + GRACE_S and machine.looked_at:
             to = _target(machine, plan.to, plan.site, policy)
-            reasons = "; ".join(obstacles(machine, to, policy, lose_slots=plan.lose_slots))
+            reasons = "; ".join(_obstacles_to_plan(machine, plan, to, policy))
             why = reasons or "failoverd was not running at the scheduled time"
             why = f"The switchover scheduled by {plan.by} did not run: {why}."
     elif machine.memory.primary == plan.home and is_calm and now.wall > plan.at:

@@ -1,6 +1,6 @@
 """Readiness checks that report how each standby differs from the primary, by severity.
 
-A failover does not use these results, so a difference never keeps a standby from being promoted.
+Only missing data and another collation keep a standby from being elected (failover/eligibility.py).
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from functools import partial
 
 from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness import decisions
+from failoverd.core.readiness.comparison.collations import differing_libraries
 from failoverd.core.readiness.comparison.difference import (
     ABSENT,
     Comparison,
@@ -95,22 +96,23 @@ def _shared_memory_differences(survey: Survey, node: NodeName) -> Iterator[Diffe
 
 
 def _collation_differences(survey: Survey, node: NodeName) -> Iterator[Difference]:
-    standby, primary = survey.view.server(node), survey.view.server(survey.primary)
-    if standby is None or primary is None or not (standby.collations and primary.collations):
+    """Compare the versions of the libraries, unless it is known which collations are in use."""
+    comparison = comparison_of(survey, node)
+    versions = differing_libraries(survey.view, node, survey.primary)
+    if versions is None or (comparison is not None and comparison.are_collations_compared):
         return
-    if standby.collations != primary.collations:
-        fix = "run the same release of the operating system on the primary and the standby"
-        yield Difference(
-            "collation_versions",
-            primary.collations,
-            standby.collations,
-            Consequence.WARNING,
-            "after the standby's promotion, text indexes may miss rows",
-            (here(fix, "or run REINDEX after a failover"),),
-            summary=f"the standby's collation versions ({standby.collations}) differ from the"
-            f" primary's ({primary.collations})",
-            check="collations",
-        )
+    primary, standby = versions
+    yield Difference(
+        "collation_versions",
+        primary,
+        standby,
+        Consequence.WARNING,
+        "text indexes could miss rows, so only a command promotes this standby",
+        (here(f"run the primary's release of the operating system on {node}"),),
+        summary=f"the standby's collation versions ({standby}) differ from the"
+        f" primary's ({primary})",
+        check="collations",
+    )
 
 
 def _extension_differences(survey: Survey, node: NodeName) -> Iterator[Difference]:

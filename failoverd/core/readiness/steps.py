@@ -76,7 +76,8 @@ DATA = Step("data", "comparing the tables' files", ("breaking_differences",), ("
 OF_COMPARISON = (
     DATA,
     Step("objects", "testing what the databases use", _DIFFERENCES,
-         ("library", "locale", "collation", "text_search", "empty_files", "file", "host")),
+         ("library", "locale", "collation", "collation_versions", "text_search", "empty_files",
+          "file", "host")),
     Step("host_names", "resolving host names", ("breaking_differences",), ("host",)),
     Step("limits", "reading the unit's limits", ("risky_differences",), ("limit",)),
 )  # fmt: skip

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from failoverd.core.facts.safeguards import Safeguard
 from failoverd.core.facts.values import NodeName, Now
 from failoverd.core.failover.crash_restart_safety import why_not_restart_if_down
+from failoverd.core.failover.eligibility import READ_ONLY, stays_read_only
 from failoverd.core.failover.incident_elections import trial_election
 from failoverd.core.failover.power_off import why_not_power_off
 from failoverd.core.failover.preconditions import why_restart_instead
@@ -101,6 +102,8 @@ def _if_it_works(response: Response, machine: Machine, policy: Policy) -> Respon
         why = "commits would wait, because the keeper has no space" if waits else ""
     if not why and response.action is Action.FAILOVER and (policy.salvage or policy.keeper):
         why = _why_missing_wal_does_not_fit(response.node, machine)
+    if not why and stays_read_only(response.node, machine.view, machine.memory):
+        why = f"{response.node} {READ_ONLY}"
     return Response(Action.WAIT, response.node, why) if why else response
 
 

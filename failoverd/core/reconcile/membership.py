@@ -45,6 +45,8 @@ def forget_removed_nodes(machine: Machine, policy: Policy) -> Machine:
         installations=configured(memory.installations),
         moved=configured(memory.moved),
         not_upgraded=memory.not_upgraded.intersection(nodes),
+        lacking_data=memory.lacking_data.intersection(nodes),
+        other_collations=memory.other_collations.intersection(nodes),
         other_managers=configured(memory.other_managers),
         upstreams={n: up for n, up in configured(memory.upstreams).items() if up in nodes},
     )

@@ -54,6 +54,8 @@ def record_rejoin(
             forked = {name: why for name, why in machine.memory.forked.items() if name != node}
             abandoned = machine.memory.abandoned_upgrades.intersection(forked)
             memory = replace(machine.memory, forked=forked, abandoned_upgrades=abandoned)
+            if job.rebuild is not None:
+                memory = replace(memory, lacking_data=memory.lacking_data - {node})
             machine = replace(machine, memory=memory)
             if job.rebuild is not None:
                 machine = with_result(machine, node, RebuildResult(True, polled.detail))

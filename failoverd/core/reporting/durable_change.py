@@ -56,6 +56,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "calibrations": "that failoverd can see a server's PostgreSQL processes over SSH",
     "standby_timelines": "a standby's timeline",
     "lacking_data": "which standbys lack table data",
+    "other_collations": "which standbys have another collation",
     "inventory": "which data is not replicated",
     "forked": "which nodes have WAL that conflicts with the primary's",
     "promoted_nodes": "which nodes someone else has promoted",

@@ -18,11 +18,17 @@ from failoverd.core.facts.values import Lsn, NodeName
 from failoverd.core.failover.crash_restart_safety import down_facts
 from failoverd.core.failover.displaced import is_displaced
 from failoverd.core.failover.election import Election
+from failoverd.core.failover.eligibility import OTHER_COLLATION, why_unfit
 from failoverd.core.failover.incident_elections import trial_election
 from failoverd.core.failover.kept_wal import observed_keeper
 from failoverd.core.failover.loss_estimate import size_to_accept
 from failoverd.core.failover.power_off import why_not_power_off
-from failoverd.core.failover.preconditions import FAILOVER_BACKOFF, new_incident, start_failover
+from failoverd.core.failover.preconditions import (
+    FAILOVER_BACKOFF,
+    block,
+    new_incident,
+    start_failover,
+)
 from failoverd.core.failover.resuming import is_failover_configured
 from failoverd.core.failover.stalled_primary import expected_diagnosis, was_repeated
 from failoverd.core.policy import Mode, Policy
@@ -142,22 +148,32 @@ def _with_archive(plan: StepPlan, node: NodeName, loss: WalLoss | None) -> StepP
 
 def _cost(takeover: Takeover) -> tuple[int, ...]:
     plan, election = takeover
-    overrules = any(getattr(step.event, "overrule_synchronous", False) for step in plan.steps)
     repairs = sum(step.action in _REPAIRS for step in plan.steps)
     lost_bytes = 0 if election.loss is None else election.loss.lost_bytes
-    return overrules, repairs, lost_bytes, plan.waits, len(plan.steps)
+    return _overrules(plan), _names_unfit(plan), repairs, lost_bytes, plan.waits, len(plan.steps)
 
 
 def exceeds_limits(plan: StepPlan) -> bool:
-    """Return whether a step orders a failover that the loss limits would not allow."""
-    return any(orders_loss(step) for step in plan.steps)
+    """Return whether a step orders a failover that accepts a loss, or wrong results."""
+    return any(orders_loss(step, plan.machine) for step in plan.steps)
 
 
-def orders_loss(step: NextStep) -> bool:
-    """Return whether the step is a `failover` command with an option that accepts a loss."""
+def _overrules(plan: StepPlan) -> bool:
+    return any(getattr(step.event, "overrule_synchronous", False) for step in plan.steps)
+
+
+def _names_unfit(plan: StepPlan) -> bool:
+    commands = (s.event for s in plan.steps if isinstance(s.event, events.OperatorFailover))
+    return any(c.to and why_unfit(c.to, plan.machine.memory) for c in commands)
+
+
+def orders_loss(step: NextStep, machine: Machine) -> bool:
+    """Return whether the step is a `failover` command that accepts a loss, or an unfit standby."""
     command = step.event
     if not isinstance(command, events.OperatorFailover):
         return False
+    if command.to and why_unfit(command.to, machine.memory):
+        return True
     return command.accept_loss_bytes is not None or bool(command.overrule_synchronous)
 
 
@@ -166,6 +182,8 @@ def _finished(plan: StepPlan) -> Takeover | None:
     is_fenceable = can_fence(plan.machine, plan.policy)
     takeover = (_automatic(plan) or _by_order(plan)) if is_fenceable else None
     takeover = takeover or _by_confirmation(plan)
+    if takeover is None or _overrules(takeover[0]):
+        takeover = min(filter(None, [takeover, *_by_naming(plan)]), key=_cost, default=None)
     if takeover is None or takeover[1].candidate is None:
         return None
     look = plan.machine.view.report(takeover[1].candidate).host.look
@@ -249,7 +267,7 @@ def _has_been_tried(plan: StepPlan) -> bool:
     return was_attempted and not any(s and s.session_since > state.since for s in servers)
 
 
-def _by_order(plan: StepPlan) -> Takeover | None:
+def _by_order(plan: StepPlan, to: NodeName | None = None) -> Takeover | None:
     state = plan.machine.state
     has_elected = isinstance(state, Blocked) and state.reason in _AFTER_ELECTION
     is_tried = has_elected and _has_been_tried(plan)
@@ -257,7 +275,7 @@ def _by_order(plan: StepPlan) -> Takeover | None:
         # If a standby seems fit all the same, the copy of its missing WAL has failed.
         plan = replace(plan, policy=replace(plan.policy, salvage=False))
     is_doubtful = is_tried and plan.machine.primary_report.held_by_our_guard
-    for order, election in _orders(plan.machine, plan.policy, accepts_loss=is_doubtful):
+    for order, election in _orders(plan.machine, to, plan.policy, accepts_loss=is_doubtful):
         # If an earlier step sets off the failover, this one must not replace the new primary.
         command = replace(order, to=election.candidate) if plan.steps else order
         if election.candidate is not None and plan.accepts(command):
@@ -272,6 +290,34 @@ def _by_order(plan: StepPlan) -> Takeover | None:
     return None
 
 
+def _by_naming(plan: StepPlan) -> Iterator[Takeover]:
+    """Yield the takeovers by a standby that gives wrong results, which a command must name."""
+    for node in sorted(plan.policy.nodes.keys() - {plan.primary}):
+        if why := why_unfit(node, plan.machine.memory):
+            named = replace(plan, obstacle=plan.obstacle or f"{node} {why}")
+            takeover = _by_order(named, node) if can_fence(plan.machine, plan.policy) else None
+            if takeover := takeover or _by_order_and_confirmation(named, node):
+                yield takeover
+
+
+def _by_order_and_confirmation(plan: StepPlan, node: NodeName) -> Takeover | None:
+    """Return the takeover in which `failover` names the standby, and then waits for the fence."""
+    kept_off = plan.keep_off("", plan.primary)
+    for command, election in _orders(kept_off.machine, node, plan.policy, accepts_loss=False):
+        if election.candidate is None or not kept_off.accepts(command):
+            continue
+        detail = f"It reports that {plan.primary} cannot be fenced, which the next step settles."
+        ordered = kept_off.run("", f"Choose {node}.", command, _unfit_risk(plan, node), detail)
+        fencing = ordered.machine.state
+        if not isinstance(fencing, Fencing):
+            continue
+        blocked = block(BlockReason.NO_FENCE_PROOF, "", plan.now, again=replace(fencing, attempt=1))
+        ordered = replace(ordered, machine=replace(ordered.machine, state=blocked))
+        if takeover := _confirmed(ordered, is_site_lost=False):
+            return with_return_first(takeover[0], plan.primary), takeover[1]
+    return None
+
+
 def _is_agent_skipped(plan: StepPlan, incident: Incident | None) -> bool:
     """Return whether the fence needs a power-off, which rule 22 would not allow."""
     machine = plan.machine
@@ -280,14 +326,14 @@ def _is_agent_skipped(plan: StepPlan, incident: Incident | None) -> bool:
 
 
 def _orders(
-    machine: Machine, policy: Policy, *, accepts_loss: bool
+    machine: Machine, to: NodeName | None, policy: Policy, *, accepts_loss: bool
 ) -> Iterator[tuple[events.OperatorFailover, Election]]:
     """Yield the `failover` commands to try, the safest first.
 
     `accepts_loss` is for a loss that only the fence has shown, as on a disk that lacks WAL.
     """
     for reason in ("", "no other standby can come back"):
-        command = events.OperatorFailover(events.Trigger.COMMAND, "", overrule_synchronous=reason)
+        command = events.OperatorFailover(events.Trigger.COMMAND, "", to, None, reason)
         election = loss_by_order(*going_back(machine, command), policy)
         loss = election.loss
         if loss is None or (stays_within_limit(loss, machine, policy) and not accepts_loss):
@@ -322,6 +368,12 @@ def _by_confirmation(plan: StepPlan) -> Takeover | None:
         plan = plan.keep_off("its data volume or address is wrong", primary, f"the real {primary}")
     else:
         plan = plan.keep_off(f"failoverd cannot verify that {subject} is off", primary, subject)
+    return _confirmed(plan, is_site_lost=is_site_lost)
+
+
+def _confirmed(plan: StepPlan, *, is_site_lost: bool) -> Takeover | None:
+    """Add `confirm-fenced` for a primary that an earlier step has turned off."""
+    primary, site = plan.primary, plan.policy.site_of(plan.primary)
     for overrules in (False, True):
         command = events.OperatorVouches("", primary, _CHECKED, overrule_synchronous=overrules)
         command = replace(command, site=site) if is_site_lost else command
@@ -378,7 +430,20 @@ def _fence_risk(plan: StepPlan) -> str:
 
 
 def _risk(plan: StepPlan, election: Election, *, overrules: bool = False) -> str:
-    """Say what the promotion of the elected standby can lose."""
+    """Say what the promotion of the elected standby can lose or damage."""
+    unfit = "" if election.candidate is None else _unfit_risk(plan, election.candidate)
+    is_said = any(step.risk == unfit for step in plan.steps)
+    return f"{'' if is_said else unfit} {_loss_risk(plan, election, overrules=overrules)}".strip()
+
+
+def _unfit_risk(plan: StepPlan, node: NodeName) -> str:
+    why = why_unfit(node, plan.machine.memory)
+    if why == OTHER_COLLATION:
+        return f"On {node}, text indexes can miss rows and admit duplicates until you run REINDEX."
+    return why and f"This loses the table data that {node} lacks."
+
+
+def _loss_risk(plan: StepPlan, election: Election, *, overrules: bool) -> str:
     loss, primary = election.loss, plan.primary
     if overrules:
         return f"This can lose acknowledged commits, even synchronous ones{_amount(election)}."

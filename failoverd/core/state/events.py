@@ -65,6 +65,8 @@ class OperatorSwitchover:
     """The site whose best standby is promoted, instead of the node `to`."""
     force: bool = stored(False, added=True)
     """Whether the primary is stopped even if a proxy cannot pause all of its clients."""
+    allow_other_collation: bool = stored(False, added=True)
+    """Whether the node `to` may sort text differently than the primary."""
 
 
 class OperatorCancels(ByOperator):
@@ -94,6 +96,8 @@ class Observed:
     """The keeper's latest report, or None if there is none."""
     lacking_data: frozenset[NodeName] | None = stored(None, added=True)
     """The nodes that are known to lack table data, or None if unchanged."""
+    other_collations: frozenset[NodeName] | None = stored(None, added=True)
+    """The standbys that are known to have another collation, or None if unchanged."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -109,6 +109,7 @@ class Scheduled:
     failed_pauses: int = stored(0, added=True)
     """How often the switchover was undone and postponed, because clients could not be paused."""
     failure: str = stored("", added=True)
+    allow_other_collation: bool = stored(False, added=True)
 
 
 TRIES = 3

@@ -173,13 +173,23 @@ select least(5000, 20000 / count(*)) as most_files from pg_database \gset
 select format('sample=%s %s empty or unlogged relations', :most_files, count(*)) from pg_class
  where (relpersistence = 'u' or relpersistence = 'p' and relpages = 0) and relkind in ('r', 'i', 'S', 't', 'm');
 
-select case row_number() over (order by key) when 1 then format($$select 'sample=200 %s collations and files'$$, count(*) over ()) end,
+select case row_number() over (order by key !~ '^collation_v', key) when 1 then format($$select 'sample=200 %s collations and files'$$, count(*) over ()) end,
        format('select %L', 'secret_trial=?' || key), format($$select 'secret_trial==' || (%s)$$, question) from (
   select 'collation:' || current_database() || '.' || collname,
          format($$select string_agg(word, ' ' order by word collate %s)
                     from unnest('{1-1,11,a-b,ab,aa,A,b,B,_a,ch,d,z}'::text[]) word$$, oid::regcollation)
     from pg_collation
    where collname = 'default' or oid in (select refobjid from pg_depend where refclassid = 'pg_collation'::regclass)
+  union
+  -- Before version 15, only a collation with the database's locale shows the version of the default.
+  select 'collation_versions:' || current_database(), format($$
+         select coalesce(string_agg(distinct version collate "C", ' '), 'none') from (
+           select pg_collation_actual_version(oid) from pg_collation
+            where oid in (select refobjid from pg_depend where refclassid = 'pg_collation'::regclass)
+           union all select %s from pg_database where datname = current_database()) used(version)$$,
+         case when current_setting('server_version_num')::int >= 150000 then 'pg_database_collation_actual_version(oid)'
+              else $$(select pg_collation_actual_version(c.oid) from pg_collation c where collprovider = 'c' and
+                      lower(replace(collcollate, '-', '')) = lower(replace(datcollate, '-', '')) limit 1)$$ end)
   union
   select 'text_search:' || file, format('select left(sha256(pg_read_binary_file(%L))::text, 18)', setting || '/tsearch_data/' || file)
     from pg_config, pg_ts_dict, regexp_matches(dictinitoption, '([a-z]+) = ''([a-z0-9_]+)''', 'g') m,
@@ -198,7 +208,7 @@ select case row_number() over (order by key) when 1 then format($$select 'sample
          format($$select case (pg_stat_file(%1$L)).size when 0 then 0 else length(pg_read_binary_file(%1$L, 0, 0)) end::text$$, option_value)
     from pg_foreign_table, pg_options_to_table(ftoptions) where option_name = 'filename'
      and ftserver in (select s.oid from pg_foreign_server s join pg_foreign_data_wrapper w on w.oid = srvfdw where fdwname = 'file_fdw')
-) trial(key, question) where key !~ '[[:cntrl:]]' order by key limit 200 \gexec
+) trial(key, question) where key !~ '[[:cntrl:]]' order by key !~ '^collation_v', key limit 200 \gexec
 END
 }
 

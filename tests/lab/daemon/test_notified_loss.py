@@ -70,18 +70,21 @@ def test_commits_that_no_standby_acknowledged_are_not_a_confirmed_loss(lab):
     assert notified(lab, "data_lost") == []
 
 
-def with_short_table_on_pg2(lab, *, trio=False, **sections):
+def with_short_table_on_pg2(lab, *, trio=False, is_known=True, **sections):
     pg1, pg2, *_ = servers = lab.trio() if trio else lab.pair(synchronous=False)
     pg1.sql("create table invoices as select generate_series(1, 100000) as n")
     pg1.sql("vacuum freeze analyze invoices; checkpoint")
     end = pg1.sql("select pg_current_wal_lsn()")
     pg2.wait_for_sql(f"select pg_last_wal_replay_lsn() >= '{end}'", "t")
     pg2.pg_ctl_stop()
-    os.truncate(pg2.data / pg1.sql("select pg_relation_filepath('invoices')"), 100 * 8192)
     pg2.start()
     pg2.wait_until_streaming()
+    table = pg2.data / pg1.sql("select pg_relation_filepath('invoices')")
+    if is_known:
+        os.truncate(table, 100 * 8192)
     cluster = planned(lab, servers=servers, rate=20, daemon=DAEMON, **sections)
-    assert "invoices" in results(lab)["breaking_differences", "pg2"]["sentence"]
+    assert ("invoices" in results(lab)["breaking_differences", "pg2"]["sentence"]) is is_known
+    os.truncate(table, 100 * 8192)
     return cluster
 
 
@@ -107,7 +110,9 @@ def wait_until_pg1_is_held(cluster):
 def test_missing_data_is_notified_once_although_the_old_host_returns_later(lab):
     can_be_turned_off(lab)
     cluster = with_short_table_on_pg2(lab, **BY_COMMAND)
-    lose_host(cluster)
+    lab.link_down(cluster.pg1)
+    cluster.wait_until(lambda: cluster.status()["blocked"], 30, "the failover is blocked")
+    lab.monitor.failoverd("failover", "--to", "pg2", "--accept-loss", "1GB", "--yes", timeout_s=90)
     cluster.wait_until(lambda: notified(lab, "handover_failed"), 60, "the missing data is notified")
     lab.link_up(cluster.pg1)
     wait_until_pg1_is_held(cluster)
@@ -117,7 +122,7 @@ def test_missing_data_is_notified_once_although_the_old_host_returns_later(lab):
 
 
 def test_only_copy_is_kept_after_a_switchover(lab):
-    cluster = with_short_table_on_pg2(lab)
+    cluster = with_short_table_on_pg2(lab, is_known=False)
     result = lab.monitor.failoverd("switchover", "--yes", check=False, timeout_s=120)
     lab.add_evidence(lambda: result.stdout + result.stderr)
     wait_until_pg1_is_held(cluster)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster, with_pg3
+from tests.lab.harness.clusters.with_rejoin import planned
 from tests.lab.harness.hosts.server import DATA_DIR, HOME, START_LOG
 from tests.lab.harness.machine import run
 
@@ -35,11 +36,16 @@ def on_another_release(lab):
 
 
 def test_collation_mismatch_is_reported_before_and_after_promotion(lab):
-    cluster = QuickCluster.build(lab, synchronous=False, rate=50, prepare=on_another_release)
+    servers = lab.pair(synchronous=False)
+    on_another_release(lab)
+    cluster = planned(lab, servers=servers, rate=50)
     check = lab.monitor.failoverd("check", check=False, timeout_s=100).stdout
-    cluster.pg1.kill9_postmaster()
+    cluster.wait_until(lambda: not cluster.status()["outlook"]["candidate"], 20, "pg2 is unfit")
+    switchover = "switchover", "--to", "pg2", "--yes"
+    assert "--allow-other-collation" in lab.monitor.failoverd(*switchover, check=False).stderr
+    lab.monitor.failoverd(*switchover, "--allow-other-collation", check=False, timeout_s=120)
     cluster.wait_until_failed_over()
-    assert "collation" in check.lower(), check
+    assert "collation version of the database app" in check, check
     cluster.wait_until(
         lambda: "REINDEX DATABASE" in lab.monitor.failoverd("report", "--full").stdout,
         60,

@@ -176,7 +176,7 @@ def test_short_table_is_named_and_its_only_copy_is_not_rewound(lab):
     assert "of postgres.public.invoices" in warnings(lab)
     intact = (pg1.data / path).read_bytes()
 
-    pg1.kill9_postmaster()
+    lab.monitor.failoverd("failover", "--to", "pg2", "--yes", timeout_s=90)
     cluster.wait_until_failed_over()
     report = report_with(
         cluster, "of postgres.public.invoices, of which pg1 may have the only copy"

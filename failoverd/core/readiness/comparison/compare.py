@@ -17,7 +17,7 @@ from failoverd.core.readiness.comparison.files import (
 )
 from failoverd.core.readiness.comparison.limits import limit_differences
 from failoverd.core.readiness.comparison.settings import knows_files, setting_differences
-from failoverd.core.readiness.comparison.trials import trial_differences
+from failoverd.core.readiness.comparison.trials import are_collations_compared, trial_differences
 from failoverd.text import listed
 
 _PARTS = (
@@ -46,6 +46,7 @@ def compare(pair: Pair) -> Comparison:
             for (parts, reason), nodes in nodes_by_gap.items()
         ),
         is_partial=any(server.host_problem for server in servers.values()),
+        are_collations_compared=are_collations_compared(pair),
     )
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
@@ -63,8 +63,11 @@ class Difference:
         when = "after a restart, " if self.after_restart else ""
         return when + ": ".join(filter(None, (self.summary or values, self.effect)))
 
-    def is_accepted(self, patterns: Iterable[str]) -> bool:
-        return is_accepted(self.key, patterns)
+    def is_accepted(self, patterns: Collection[str]) -> bool:
+        """Return whether this is accepted. `collation_versions` stands for every database."""
+        is_version = self.key.startswith("collation_versions:")
+        keys = (self.key, "collation_versions") if is_version else (self.key,)
+        return any(is_accepted(key, patterns) for key in keys)
 
 
 def is_accepted(key: str, patterns: Iterable[str]) -> bool:
@@ -88,3 +91,5 @@ class Comparison:
     missing_data: str = ""
     """A summary of the data that the standby lacks, or "" if none is known."""
     is_data_compared: bool = False
+    are_collations_compared: bool = False
+    """Whether the versions of the collations in use were read in every database of both nodes."""

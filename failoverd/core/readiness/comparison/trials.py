@@ -9,12 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from failoverd.core.readiness.comparison import collations
 from failoverd.core.readiness.comparison.description import Pair, Resource
 from failoverd.core.readiness.comparison.difference import Consequence, Difference
 from failoverd.core.readiness.fixes import here
 from failoverd.text import shell_word
 
+_VERSIONS = "collation_versions"
 _NOUNS = {
+    _VERSIONS: "collation version of the database",
     "session": "role or database setting",
     "text_search": "text search file",
     "host": "host name",
@@ -46,14 +49,32 @@ def trial_differences(pair: Pair) -> Iterator[Difference]:
                 (here(f"repair {subject} on {pair.primary_name}"),),
                 summary=f"{subject} works on the standby, but not on the primary",
             )  # fmt: skip
+        elif kind in ("collation", _VERSIONS):
+            fix = f"run the primary's release of the operating system on {node}"
+            yield Difference(
+                key, primary.answer, standby.answer, Consequence.WARNING,
+                "text indexes could miss rows, so only a command promotes this standby",
+                (here(fix),), summary=f"{subject} differs from the primary's",
+                check=collations.CHECK, is_hazard=True,
+            )  # fmt: skip
         else:
             yield Difference(
                 key, primary.answer, standby.answer, Consequence.WARNING,
                 "queries and indexes that use it could give other results",
                 (here(f"install the primary's version of {subject} on {node}"),),
                 summary=f"{subject} differs from the primary's",
-                is_hazard=kind == "collation",
             )  # fmt: skip
+
+
+def are_collations_compared(pair: Pair) -> bool:
+    """Return whether both servers have named the collation versions of every database."""
+    primary, standby = (
+        {key for key, trial in server.trials.items() if not trial.error}
+        for server in (pair.primary, pair.standby)
+    )
+    keys = [key for key in pair.primary.trials if key.startswith(f"{_VERSIONS}:")]
+    is_complete = not (pair.primary.uninspected_databases or pair.standby.uninspected_databases)
+    return is_complete and bool(keys) and (primary & standby).issuperset(keys)
 
 
 def _is_absent(pair: Pair, kind: str, name: str) -> bool:

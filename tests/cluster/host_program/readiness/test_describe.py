@@ -197,6 +197,7 @@ async def test_what_fails_only_in_use_is_found(installation, primary, standby):
         "library:plpgsql",
         "text_search:english.stop",
         "collation:postgres.default",
+        "collation_versions:postgres",
         "system_files:base",
     ):
         assert not description.trials[key].error

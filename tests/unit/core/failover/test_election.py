@@ -362,15 +362,15 @@ def test_delayed_standby_is_elected_only_as_last_resort():
     assert elected(late, gone()).candidate == PG2
 
 
-def test_standby_that_lacks_table_data_is_elected_only_as_last_resort():
+def test_standby_that_lacks_table_data_is_not_elected():
     daemon = watching(TRIO)
     damaged = Comparison("pg1", (), missing_data="5 MB of t", is_data_compared=True)
     lacking = nodes_lacking_data(frozenset(), {PG2: damaged})
     daemon.happens(Observed(daemon.machine.view, lacking_data=lacking))
     election = elected(cut_off(), cut_off(lag=500), memory=daemon.machine.memory)
     assert election.candidate == PG3
-    assert election.refused[PG2] == "lacks table data that the primary had"
-    assert elected(cut_off(), gone(), memory=daemon.machine.memory).candidate == PG2
+    assert election.refused[PG2] == "lacks table data that the primary has"
+    assert elected(cut_off(), gone(), memory=daemon.machine.memory).candidate is None
     assert nodes_lacking_data(lacking, {PG2: Comparison("pg1", ())}) == {PG2}
     assert not nodes_lacking_data(lacking, {PG2: replace(damaged, missing_data="")})
 

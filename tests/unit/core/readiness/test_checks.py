@@ -360,7 +360,7 @@ BROKEN = [
     ("slots", lambda s: sees(PG1, synchronous_standby_names="ANY 2 (*)")(without_slot(s)), WARN,
      "count it as two", "primary_slot_name = 'pg2'"),
     ("collations", lambda s: sees(PG1, collations="153.14")(sees(PG2, collations="153.120")(s)),
-     WARN, "(153.120) differ from the primary's (153.14)", "REINDEX"),
+     WARN, "(153.120) differ from the primary's (153.14)", "operating system"),
     ("logical_slots", setting(PG2, "synchronized_standby_slots", "pg1, pg9"), WARN, "names pg9",
      "synchronized_standby_slots = 'pg1'"),
     ("primary_conninfo", sees(PG2, upstream_host=""), FAIL, "names no host", "primary_conninfo"),
