@@ -27,7 +27,8 @@ select pg_is_in_recovery() as in_recovery,
             else ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int
        end as timeline,
        case when pg_is_in_recovery() then null else pg_current_wal_lsn() end::text as written_lsn,
-       pg_last_wal_replay_lsn()::text as replayed_lsn
+       pg_last_wal_replay_lsn()::text as replayed_lsn,
+       current_setting('default_transaction_read_only') = 'on' as read_only
 """
 
 LOCAL_WRITE = WRITE_WITH_ROOM.replace("'write check'", "'confirm'")
@@ -86,15 +87,16 @@ async def _check_primary(effect: Confirm, attempt: Attempt, session: SqlSession)
     (lines, unreadable), history = await asyncio.gather(
         _server_log(attempt, timeline), _history(attempt, timeline)
     )
+    is_read_only = bool(role.row.get("read_only"))  # The test writes have overridden that.
+    state = "is read-only" if is_read_only else "accepts writes"
     return Confirmed(
         timeline=timeline,
         written_lsn=Lsn.parse(role.row["written_lsn"]),
         sync_blocked=sync_blocked,
         server_log=lines,
         server_log_unreadable=unreadable,
-        evidence=runs.evidence(
-            f"{node.name} is the primary on timeline {timeline} and accepts writes"
-        ),
+        evidence=runs.evidence(f"{node.name} is the primary on timeline {timeline} and {state}"),
+        is_read_only=is_read_only,
         switch_point=_switch_point(effect, history, context.memory),
         history=history,
         replayed_lsn=Lsn.parse(replayed) if (replayed := role.row.get("replayed_lsn")) else None,

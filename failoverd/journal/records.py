@@ -67,11 +67,11 @@ Such an entry is derived from the probe results when an incident is read, and is
 
 
 def commits_resumed(probed: TimedEntry) -> TimedEntry:
-    """Return a report entry saying that commits no longer wait for a synchronous standby.
+    """Return a report entry saying that applications can commit on the new primary.
 
     It has the time of the probe that showed this.
     """
-    entry, sentence = probed.entry, "Commits no longer wait for a missing synchronous standby."
+    entry, sentence = probed.entry, "Applications can commit again."
     marker = JournalEntry(
         EntryKind.DIAGNOSIS, entry.to_state, entry.to_state, entry.trigger, sentence
     )

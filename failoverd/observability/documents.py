@@ -177,6 +177,8 @@ class IncidentSummary(Takeover):
     diagnosis: str
     switch_fired: NotRequired[bool]
     """Whether the diagnosis is `crashed` because the dead-man switch stopped the primary."""
+    read_only: NotRequired[bool]
+    """Whether the new primary was read-only, and has not been seen to accept writes since."""
     was_down: NotRequired[bool]
     """Whether the primary's server is known to have been down, whatever the first diagnosis."""
     lacks_data_directory: NotRequired[bool]

@@ -7,17 +7,16 @@ from collections.abc import Iterator
 from failoverd.core.facts.values import NodeName
 from failoverd.core.reporting.journal_entry import IncidentOutcome
 from failoverd.core.reporting.recovery import hold_text
-from failoverd.core.state import results
 from failoverd.core.state.states import StateName
-from failoverd.journal.records import COMMITS_RESUMED, TimedEntries
+from failoverd.journal.records import TimedEntries
 from failoverd.observability import end_to_end_report as end_to_end
 from failoverd.observability.documents import IncidentSummary
 from failoverd.observability.end_to_end_report import missing_data
 from failoverd.observability.incident_checklist import ProcedureStep, StepDone, procedure
 from failoverd.observability.incident_records import (
+    are_writes_still_down,
     bypasses_of,
     confirmations_of,
-    entries_with_result,
     final_divergence,
     is_still_split,
     is_unconfigured,
@@ -61,12 +60,8 @@ def next_steps(head: IncidentSummary, records: TimedEntries) -> list[str]:
                 records, old
             )
             steps = [*end_to_end.next_steps(records), *steps, _timeline_step(records, new)]
-            if _commits_still_hang(records):
-                steps.insert(
-                    0,
-                    f"Commits on {new} were waiting for a synchronous standby. If they still are,"
-                    " bring one back, or follow the advice of `failoverd status`.",
-                )
+            if are_writes_still_down(records):
+                steps.insert(0, _writes_step(head, new))
             if left_behind(records).objects:
                 steps.append("Repair the data that was not replicated, as this report describes.")
             if any(entry.trigger == "automatic" and entry.outcome for _, entry in records):
@@ -169,10 +164,13 @@ def _split_brain_steps(records: TimedEntries) -> Iterator[str]:
             )
 
 
-def _commits_still_hang(records: TimedEntries) -> bool:
-    """Return whether commits hung after the promotion, and were not seen to resume."""
-    hung = any(entry.commits_hang for entry in entries_with_result(records, results.Confirmed))
-    return hung and all(entry.answer != COMMITS_RESUMED for _, entry in records)
+def _writes_step(head: IncidentSummary, new: str) -> str:
+    if head.get("read_only"):
+        return f"If {new} is still read-only, follow the advice of `failoverd status`."
+    return (
+        f"Commits on {new} were waiting for a synchronous standby. If they still are, bring one"
+        " back, or follow the advice of `failoverd status`."
+    )
 
 
 def _manual_step(step: StepDone, old: str, new: str, records: TimedEntries) -> str:

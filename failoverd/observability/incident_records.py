@@ -15,7 +15,7 @@ from failoverd.core.state import results
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.results import ANSWERS, Result
 from failoverd.core.state.states import StateName
-from failoverd.journal.records import TimedEntries
+from failoverd.journal.records import COMMITS_RESUMED, TimedEntries
 from failoverd.text import on_one_line
 
 Number = int | str
@@ -180,3 +180,9 @@ def salvaged_bytes(records: TimedEntries) -> int:
 
 def keeper_bytes_of(records: TimedEntries) -> int:
     return sum(entry.keeper_bytes for _, entry in records)
+
+
+def are_writes_still_down(records: TimedEntries) -> bool:
+    """Return whether the new primary could not commit, and has not been seen to since."""
+    hung = any(entry.commits_hang for entry in entries_with_result(records, results.Confirmed))
+    return hung and all(entry.answer != COMMITS_RESUMED for _, entry in records)

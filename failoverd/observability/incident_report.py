@@ -29,6 +29,7 @@ from failoverd.observability.incident_checklist import procedure, server_log
 from failoverd.observability.incident_outage import late_redirects
 from failoverd.observability.incident_records import (
     Number,
+    are_writes_still_down,
     bypasses_of,
     decision_record,
     entries_with_result,
@@ -191,6 +192,8 @@ def title(cluster: str, number: Number, records: TimedEntries) -> str:
         return f"{_TITLES[head['outcome']]} {number} of cluster {cluster}"
     called = _TITLES.get(head["trigger"], "Incident")
     result = "blocked" if head["blocked"] else _RESULTS.get(head["outcome"], head["outcome"])
+    if head["new_primary"] and are_writes_still_down(records):
+        result = "writes have not resumed"
     return f"{called} {number} of cluster {cluster}: {result}"
 
 
@@ -222,7 +225,7 @@ def markdown(cluster: str, number: Number, records: TimedEntries, *, full: bool 
 def _figures(head: IncidentSummary, records: TimedEntries) -> Iterator[str]:
     began = head["suspected"][:19].replace("T", " ")
     is_over = head["outcome"] != UNDER_WAY and not (
-        is_still_split(records) or head["fallback_open"]
+        is_still_split(records) or head["fallback_open"] or are_writes_still_down(records)
     )
     ended = f"ended {head['duration_s']:.1f} s later" if is_over else "has not ended"
     first = records[0][1]
@@ -236,7 +239,9 @@ def _figures(head: IncidentSummary, records: TimedEntries) -> Iterator[str]:
         trigger = "started automatically, and continued by an operator" if helped else None
         yield f"- Began {began} UTC{when} and {ended}; {trigger or head['trigger']}"
     if outage := outage_text(head):
-        if head.get("outage_open"):
+        if head.get("read_only"):
+            outage += " (the new primary was then still read-only)"
+        elif head.get("outage_open"):
             outage += " (commits then still waited for a synchronous standby)"
         elif not head.get("outage_observed"):
             outage += " (failoverd did not see all of it)"

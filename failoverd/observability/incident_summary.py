@@ -20,6 +20,7 @@ from failoverd.observability.incident_outage import outage
 from failoverd.observability.incident_records import (
     Number,
     adoption_of,
+    are_writes_still_down,
     bypasses_of,
     decision_record,
     final_divergence,
@@ -133,6 +134,7 @@ def summary(cluster: str, number: Number, records: TimedEntries) -> IncidentSumm
         "trigger": str(decided.trigger),
         "diagnosis": Diagnosis.SYNC_BLOCKED if first.ends_commit_wait else decided.diagnosis,
         "switch_fired": decided.switch_fired,
+        "read_only": are_writes_still_down(records) and any(e.is_read_only for _, e in records),
         "was_down": any(e.diagnosis in _DOWN or e.down_s_ago is not None for _, e in records),
         "announced_restore": adoption is not None and adoption[1].is_announced_restore,
         "abandoned_hold": any(entry.leaves_hold for _, entry in records),

@@ -12,6 +12,8 @@ WELL = "healthy"
 def duration_clause(incident: IncidentSummary) -> str:
     if incident["outage_s"] is None:
         return ""
+    if incident.get("read_only"):
+        return " as a read-only primary"
     if incident.get("outage_open"):
         return f" after {_seconds(incident['outage_s'])} (commits then hung)"
     if incident["trigger"] == "switchover" and incident.get("outage_max_s", 0.0) is None:

@@ -107,6 +107,8 @@ def _adoption_milestones(entry: JournalEntry) -> Iterator[str]:
 
 
 def _accepts_writes(entry: JournalEntry, new: str) -> str:
+    if entry.is_read_only:
+        return f"{new} is the primary, but is read-only"
     waits = ", but commits wait for a synchronous standby" if entry.commits_hang else ""
     return f"{new} accepts writes{waits}"
 

@@ -101,7 +101,7 @@ class WriteWatch:
         state = machine.state
         if not isinstance(state, Settling):
             self._confirming_since = machine.entered_at if isinstance(state, Confirming) else None
-        elif not state.confirmed.sync_blocked:
+        elif not state.confirmed.prolongs_outage:
             yield self._confirming_since or machine.memory.primary_since
 
     def _follow_wal(self, machine: Machine) -> Iterator[Instant]:

@@ -68,7 +68,7 @@ def after_promotion(
         if proof is not None and proof.kind is ProofKind.VOUCHED:
             jobs[old] = NodeJob(Job.OWED_GUARD, machine.epoch, told=True)
     jobs[primary] = NodeJob(Job.EQUIPPING, machine.epoch)
-    is_blocked = state.confirmed.sync_blocked
+    is_blocked = state.confirmed.prolongs_outage
     memory = replace(
         without_process_fields(with_gaps_of_consumers(machine.memory, machine.view.nodes)),
         primary=primary,

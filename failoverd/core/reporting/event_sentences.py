@@ -147,6 +147,7 @@ def _result_text(reply: events.Replied) -> str:
             return f"{node} has WAL up to {frozen.position}."
         case results.Confirmed() as confirmed:
             waits = " Commits wait for a synchronous standby." if confirmed.sync_blocked else ""
+            waits += " It is read-only." if confirmed.is_read_only else ""
             return f"{node} is now the primary, on timeline {confirmed.timeline}.{waits}"
         case results.DivergenceMeasured(divergence):
             return f"{divergence.sentence}."

@@ -139,7 +139,12 @@ class JournalEntry:
     command: str = stored("", added=True)
     """The operator's command in words, if it was given during an incident."""
     commits_hang: bool = stored(False, added=True)
-    """Whether the primary has too few synchronous standbys to acknowledge a commit."""
+    """Whether the primary has too few synchronous standbys to acknowledge a commit.
+
+    It is also set with `is_read_only`, because the outage goes on in the same way.
+    """
+    is_read_only: bool = stored(False, added=True)
+    """Whether the new primary is read-only, if this entry confirms or adopts it."""
     ends_commit_wait: bool = stored(False, added=True)
     """Whether the outage that this entry ends was a wait for a synchronous receiver."""
     left_behind: Inventory = stored(factory=Inventory, added=True)

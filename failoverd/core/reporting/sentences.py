@@ -117,6 +117,8 @@ def _outage_text(before: Machine, after: Machine, settling: states.Settling) -> 
     """Describe a switchover's outage, which has ended with this step."""
     if before.stopping_since is None or type(before.state) is type(after.state):
         return ""
+    if settling.confirmed.is_read_only:
+        return ""
     longest_s = after.entered_at - before.stopping_since
     waits = ["a synchronous standby"] if settling.confirmed.sync_blocked else []
     waits += ["the load balancer's health checks"] if is_balanced(before) else []

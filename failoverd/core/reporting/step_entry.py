@@ -114,14 +114,17 @@ def build_entry(step: StepFacts, kind: EntryKind, changes: Sequence[Change]) -> 
         command=event_text(event)
         if number and isinstance(event, events.Command) and is_held
         else "",
-        commits_hang=confirmed.sync_blocked if confirmed else lacks_synchronous_standbys(after),
+        commits_hang=confirmed.prolongs_outage if confirmed else lacks_synchronous_standbys(after),
+        is_read_only=confirmed is not None and confirmed.is_read_only,
     )
     old, new = before.memory.primary, after.memory.primary or after.only_writer
     if before.is_upgrading and before.memory.system_identifier != after.memory.system_identifier:
         entry = replace(entry, upgraded_to=after.memory.version // 10_000)
     has_changed = new != old or entry.upgraded_to or _is_restore_news(before, after)
     if old and new and has_changed and not succeeded:
-        hangs = entry.commits_hang or lacks_receivers(before.view.server(new))
+        server = before.view.server(new) or after.view.server(new)
+        entry = replace(entry, is_read_only=server is not None and server.read_only)
+        hangs = entry.commits_hang or lacks_receivers(before.view.server(new)) or entry.is_read_only
         entry = replace(entry, answer=ADOPTED, target=new, old_primary=old, commits_hang=hangs)
         if new == old and after.memory.restore and after.memory.restore.was_announced:
             entry = replace(entry, is_announced_restore=True)

@@ -160,6 +160,13 @@ class Confirmed:
     """The new timeline's history, or None if that file was not read."""
     replayed_lsn: Lsn | None = stored(None, added=True)
     """Where the server's last recovery ended. That is the fork, unless it has crashed since."""
+    is_read_only: bool = stored(False, added=True)
+    """Whether `default_transaction_read_only` is on."""
+
+    @property
+    def prolongs_outage(self) -> bool:
+        """Whether applications still cannot commit, although the promotion is complete."""
+        return self.sync_blocked or self.is_read_only
 
 
 class Redirected(Answer): ...

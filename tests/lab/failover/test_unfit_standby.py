@@ -80,14 +80,12 @@ def test_steps_in_status_promote_that_standby_once_the_primary_is_lost(lab):
     lab.link_down(cluster.pg1)
     cluster.pg1.kill9_postmaster()
     cluster.wait_until(lambda: len(cluster.status()["next_steps"]) == 3, 60, "status has steps")
-    lab.add_evidence(lambda text=lab.monitor.failoverd("status", check=False).stdout: text)
     _, order, confirmation = cluster.status()["next_steps"]
     assert "table data that pg2 lacks" in order["risk"]
 
     for step in (order, confirmation):
         words = shlex.split(step["command"])[1:]
         result = lab.monitor.failoverd(*words, "--yes", check=False, timeout_s=120)
-        print(step, result.stdout, result.stderr)  # noqa: T201
 
     assert result.returncode == 0, result.stdout + result.stderr
     cluster.wait_until_failed_over()

@@ -240,6 +240,7 @@ def _name_session(q: Query, name: str) -> None:
 
 
 EXPRESSIONS: dict[str, Simulate] = {
+    "current_setting('default_transaction_read_only') = 'on'": lambda q: False,
     "null": lambda q: None,
     "0": lambda q: 0,
     "pg_is_in_recovery()": lambda q: q.server.recovery,

@@ -299,6 +299,17 @@ def test_outage_of_a_lost_host_keeps_its_start_while_commits_hang():
     assert "Write outage: over 2.0 s (commits then still waited" in markdown("main", 1, rows)
 
 
+@pytest.mark.parametrize("obstacle", ["sync_blocked", "is_read_only"])
+def test_failover_has_not_succeeded_while_applications_cannot_commit(obstacle):
+    cluster = crashed(reported(NO_RESTARTS, GateState.NONE))
+    cluster.promotes_pg2(replace(CONFIRMED, **{obstacle: True}))
+    rows = [(r.at, r.entry) for r in cluster.happened[cluster.machine.epoch]]
+    report = markdown("main", 1, rows, full=False)
+    assert report.startswith("# Incident 1 of cluster main: writes have not resumed")
+    assert summary("main", 1, rows)["outage_max_s"] is None
+    assert ("pg2 accepts writes" in report) is ("read-only" not in report)
+
+
 def test_measured_loss_that_is_not_verified_is_a_lower_bound():
     row = summary_of(crashed(reported(NO_RESTARTS, GateState.NONE)).promotes_pg2())
     row |= {"lost_bytes": 8, "loss_proven": False, "loss_unverified": "pg1 has rebooted"}
