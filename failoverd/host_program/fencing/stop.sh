@@ -3,6 +3,14 @@
 # Ignore the exit status of kill: a failure only means that the process had already exited.
 kill_one() { kill "-$1" "$2" 2>/dev/null || :; }
 
+# Kill the processes that were found. An apply worker that sees its postmaster die stops waiting for
+# a synchronous standby, and confirms its commits to the publisher. So all are suspended first.
+# Source: SyncRepWaitForLSN in src/backend/replication/syncrep.c.
+kill_processes() {
+	each_process kill_one STOP
+	each_process kill_one KILL
+}
+
 is_empty() {
 	scan
 	[ -z "$PROCESSES" ]
@@ -38,7 +46,7 @@ kill_all() {
 	read_now
 	give_up=$((NOW + 300))
 	while [ -n "$PROCESSES" ] && [ "$NOW" -lt "$give_up" ] && ! started_after_guard; do
-		each_process kill_one KILL
+		kill_processes
 		wait_for 10 0.02 is_empty
 	done
 	while [ -n "$PROCESSES" ] && [ "$NOW" -lt "$give_up" ] && ! runs_under_guard; do

@@ -291,11 +291,8 @@ stop_recovery() {
 	scan
 	[ -n "$PROCESSES" ] || return 0
 	STOPPED_FOR=${STOPPED_FOR:-stall}
-	stop_immediately || kill_all_processes
-}
-
-kill_all_processes() {
-	each_process kill_one KILL
+	! stop_immediately || return 0
+	kill_processes
 	wait_for 300 0.05 is_empty || :
 }
 

@@ -19,7 +19,7 @@ keep_down() {
 	scan
 	[ "$SCAN_FAILED" = no ] || scan_without_forking
 	if [ -n "$PROCESSES" ] && { { has_just_expired && has_walwriter; } || may_accept_writes; }; then
-		each_process kill_one KILL
+		kill_processes
 		note_kill
 	fi
 	# Without a start gate, only a guard keeps the server from starting again as a primary.
@@ -32,15 +32,16 @@ keep_down() {
 has_just_expired() { [ "$KILLED" = 0 ] && [ "$((NOW - DEADLINE))" -le 200 ]; }
 
 # Prefer the server of the watcher's own session, because on an overloaded host a search takes seconds.
+# The postmaster is suspended, so that it adds no child, and dies last, as kill_processes explains.
 kill_known_primary() {
 	read_backend || { has_just_expired && find_primary_process; } || return 1
-	if ! { read_children "$PARENT" && signal_postmaster KILL "$PARENT"; }; then
+	if ! { signal_postmaster STOP "$PARENT" && read_children "$PARENT"; }; then
 		scan_without_forking # The kernel does not list children, or the postmaster has died.
-		each_process kill_one KILL
+		kill_processes
 		return 0
 	fi
 	# shellcheck disable=SC2086 # one word per process
-	kill -KILL $CHILDREN 2>/dev/null || :
+	kill -KILL $CHILDREN "$PARENT" 2>/dev/null || :
 }
 
 # Only a primary has a WAL writer. A crash recovery ends as a primary too, even if a guard was
@@ -167,5 +168,5 @@ last_resort() {
 	done
 	is_armed_phase "$PHASE" && [ ! -e "$DATA/standby.signal" ] || return 0
 	scan_without_forking
-	each_process kill_one KILL
+	kill_processes
 }
