@@ -28,6 +28,7 @@ from failoverd.core.failover.salvage import (
     timeline_of_source,
     timeline_to_skip,
 )
+from failoverd.core.failover.slot_fates import is_dropping_held_slots
 from failoverd.core.failover.switchover import successors_to_verify
 from failoverd.core.failover.sync_setting import first_commit_waits, is_strict, setting_at_promotion
 from failoverd.core.policy import Mode, Policy
@@ -35,7 +36,7 @@ from failoverd.core.reconcile.crash_restarts import restart_effects
 from failoverd.core.reconcile.dead_man import arm_effects, disarm_effects
 from failoverd.core.reconcile.derived import refresh_effects
 from failoverd.core.reconcile.hold import hold_effects
-from failoverd.core.reconcile.logical_slots import is_dropping_held_slots, slot_effects
+from failoverd.core.reconcile.logical_slots import slot_effects
 from failoverd.core.reconcile.nodes import node_job_effects
 from failoverd.core.reconcile.primary_record import primary_record_effects
 from failoverd.core.reconcile.rejoins import rejoin_effects
@@ -78,6 +79,7 @@ def wanted_effects(machine: Machine, policy: Policy) -> tuple[effects.Effect, ..
         if is_allowed(effect, policy)
         and not awaits_power_off(effect, machine)
         and not awaits_program(effect, machine)
+        and not awaits_slot_drop(effect, machine)
     )
 
 
@@ -85,6 +87,15 @@ def awaits_power_off(effect: effects.Effect, machine: Machine) -> bool:
     """Return whether the action would start a server on a host with a pending power-off."""
     starts = traits_of(effect).starts is not Starts.NEVER
     return starts and effects.node_of(effect) in machine.powering_off
+
+
+def awaits_slot_drop(effect: effects.Effect, machine: Machine) -> bool:
+    """Return whether the action would lead consumers to a slot that is about to be dropped.
+
+    The primary's record lets it pass its health checks.
+    """
+    is_route = isinstance(effect, (effects.Redirect, effects.WriteRecord))
+    return is_route and is_dropping_held_slots(machine)
 
 
 def is_allowed(effect: effects.Effect, policy: Policy) -> bool:
@@ -147,7 +158,6 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
                 *thaw_effects(machine),
                 *node_job_effects(machine),
             )
-            redirect = () if is_dropping_held_slots(machine, primary) else redirect
             redirects = redirect if machine.targets else (effects.Redirect(primary),)
             return (
                 *redirects,

@@ -12,6 +12,7 @@ from dataclasses import replace
 from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.core.facts.values import Instant, NodeName, Now, TargetName, in_seconds
 from failoverd.core.failover.displaced import is_displaced
+from failoverd.core.failover.slot_fates import is_dropping_held_slots
 from failoverd.core.policy import Policy
 from failoverd.core.state import states
 from failoverd.core.state.effects import CloseTarget, Redirect
@@ -160,4 +161,6 @@ def agent_check_answer(machine: Machine, node: NodeName) -> str:
             paused = isinstance(machine.state, states.Paused)
             if primary is None or (paused and machine.diagnosis not in FINE):
                 return ""
-            return "up" if node == primary else "down"
+            if node != primary:
+                return "down"
+            return "" if is_dropping_held_slots(machine) else "up"

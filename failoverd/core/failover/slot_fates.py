@@ -82,6 +82,21 @@ def unsafe_copies_on(machine: Machine, node: NodeName) -> tuple[str, ...]:
     return tuple(sorted(copies.union(machine.unsafe_slots.get(node, ())) - kept))
 
 
+def is_dropping_held_slots(machine: Machine) -> bool:
+    """Return whether an attempt to drop the primary's unsafe slots is due or under way.
+
+    Redirects, agent checks and health checks wait for that. Debezium checks for its slot when it
+    connects. If the slot vanishes just afterwards, it creates a new one and skips changes without
+    an error. Before PostgreSQL 17, the slots are dropped before the promotion.
+    """
+    primary = machine.memory.primary
+    if primary is None or primary not in machine.unsafe_slots or machine.paused_by is not None:
+        return False
+    change = machine.slot_changes.get(primary)
+    has_failed = change is not None and bool(change.request.drop) and change.retry_at is not None
+    return not has_failed and machine.memory.version >= SYNCHRONIZES_SINCE
+
+
 def left_behind(machine: Machine) -> Inventory:
     """Return the objects, such as unlogged tables, that lose data in the current promotion."""
     inventory = machine.memory.inventory.with_slots(slot_fates(machine))

@@ -185,17 +185,6 @@ def slot_effects(machine: Machine) -> Iterator[MaintainSlots]:
             yield change.request
 
 
-def is_dropping_held_slots(machine: Machine, node: NodeName) -> bool:
-    """Return whether a request to drop a new primary's unsafe slots has yet to be answered.
-
-    Redirects wait for that. Debezium checks for its slot when it connects. If the slot vanishes
-    just afterwards, it creates a new one and skips changes without an error. Before PostgreSQL 17,
-    the slots are dropped before the promotion.
-    """
-    is_dropping = any(effect.node == node and effect.drop for effect in slot_effects(machine))
-    return is_dropping and machine.memory.version >= SYNCHRONIZES_SINCE
-
-
 def record_slot_change(
     machine: Machine, reply: Replied, effect: MaintainSlots, now: Now
 ) -> Machine:

@@ -8,8 +8,9 @@ import pytest
 
 from failoverd.core.facts.cluster import SlotSettings
 from failoverd.core.facts.logical_slots import HOLD_SLOT
+from failoverd.core.failover.redirection import agent_check_answer
 from failoverd.core.policy import Mode, TargetPolicy
-from failoverd.core.state.effects import MaintainSlots, Promote, Redirect, Salvage
+from failoverd.core.state.effects import MaintainSlots, Promote, Redirect, Salvage, WriteRecord
 from failoverd.core.state.events import OperatorPause
 from failoverd.core.state.results import SlotsMaintained
 from tests.support.builders import (
@@ -28,6 +29,7 @@ from tests.support.builders import (
 )
 from tests.support.failover_stages import NOTHING
 from tests.support.logical_slots import CDC, COPY, KEEP, SET_UP, Publishing, follower, publisher
+from tests.support.unattended import on_host
 
 DONE = SlotsMaintained(WORDS)
 
@@ -183,13 +185,46 @@ def test_held_slot_is_dropped_if_the_promoted_standby_is_adopted():
     assert asked(daemon)[PG2].drop == ("cdc",)
 
 
+def gated(node):
+    return on_host(node, recorded_timeline=1)
+
+
+def routes_to_pg2(daemon):
+    """Return whether a redirect, the agent check and the health checks let consumers reach pg2."""
+    return [
+        any(effect.primary == PG2 for effect in daemon.asked(Redirect)),
+        agent_check_answer(daemon.machine, PG2) == "up",
+        any(effect.node == PG2 for effect in daemon.asked(WriteRecord)),
+    ]
+
+
+def promoting_behind_a_proxy():
+    daemon = Publishing(replace(KEEP, targets={"haproxy": TargetPolicy()}))
+    daemon.watches(gated(publisher()), gated(follower(COPY))).crashes()
+    return daemon.fenced_at(None).froze({PG2: HERE}).answered(Salvage, NOTHING)
+
+
 @pytest.mark.parametrize("result", [DONE, FAILED])
-def test_redirect_waits_for_one_attempt_to_drop_a_held_slot(result):
-    policy = replace(KEEP, targets={"haproxy": TargetPolicy()})
-    daemon = promoting_with_a_gap(policy=policy).confirmed()
-    assert not daemon.asked(Redirect)
-    daemon.answered(MaintainSlots, result)
-    assert [effect.primary for effect in daemon.asked(Redirect)] == [PG2]
+def test_consumers_are_routed_after_one_attempt_to_drop_a_held_slot(result):
+    daemon = promoting_behind_a_proxy().confirmed()
+    assert not any(routes_to_pg2(daemon))
+    assert all(routes_to_pg2(daemon.answered(MaintainSlots, result)))
+
+
+def test_consumers_wait_for_the_drop_after_the_daemon_has_restarted():
+    daemon = promoting_behind_a_proxy().confirmed().restarted()
+    for _ in range(4):
+        assert not any(routes_to_pg2(daemon))
+        daemon.sees(dead(), gated(holding(COPY)))
+    assert all(routes_to_pg2(daemon.answered(MaintainSlots, DONE)))
+
+
+def test_consumers_wait_for_the_drop_on_an_adopted_primary():
+    daemon = promoting_behind_a_proxy().answered(Promote, FAILED)
+    for _ in range(5):
+        daemon.sees(follower(upstream=HOSTS[PG2], timeline=2), gated(holding(COPY)))
+        assert not any(routes_to_pg2(daemon))
+    assert all(routes_to_pg2(daemon.answered(MaintainSlots, DONE)))
 
 
 def test_hold_ends_although_the_unsafe_copy_has_vanished():
