@@ -49,7 +49,7 @@ clusters:
       connect_timeout: 5s
     detection:
       interval: 1s
-      fresh_interval: 1s                # how often to test a new connection as well as the open session
+      fresh_interval: 10s               # how often to test a new connection as well as the open session
       timeout: 1s
       failures: 3                       # failed rounds (and intervals without a sign of life) before acting
       write_check: true
@@ -63,11 +63,12 @@ clusters:
       max_data_loss: 16MB               # 0 allows no loss
       cooldown: 10min
       max_per_day: 3
-      cooldown_mode: strict             # strict | prefer_restart (fail over if no restart is possible)
+      cooldown_mode: prefer_restart     # prefer_restart (fail over if no restart is possible) | strict
       # max_unseen_writes: 10s          # limit an isolated primary's lost writes by time (docs/data-loss.md)
-      # max_commit_stall: 20s           # replace a primary that cannot commit for this long (docs/detection.md)
+      max_commit_stall: 20s             # replace a primary that cannot commit for this long; null: never
       restart: true                     # restart crashed servers where that is safe (docs/restarts.md)
-      restart_without_standbys: false   # restart the primary even while a standby is unreachable
+      # restart_without_standbys: true  # restart the primary while a standby is unreachable; by default,
+                                        # only if that standby could not commit after a promotion
       on_crash: failover                # failover | restart
       across_sites: manual              # manual | automatic: whether a failover may leave the primary's site
       salvage: true                     # copy missing WAL from the old primary first (docs/data-loss.md)
@@ -79,7 +80,7 @@ clusters:
       on_split_brain: alert             # alert | fence (stop a former primary that accepts writes)
     fencing:
       require: proof
-      ladder: [stop]                    # tried in order until one succeeds (docs/fencing.md)
+      # ladder: [stop, {dead_man: {}}]  # tried in order until one succeeds (docs/fencing.md)
                                         # stop is short for {stop: {}}. These methods may follow it:
       #  - agent:
       #      path: /usr/sbin/fence_ipmilan
@@ -110,7 +111,7 @@ clusters:
     #   directory: /var/lib/failoverd/wal   # holds table data
     #   max_size: 8GB
     replication:                        # how standbys connect; switchover and rejoin require a user
-      user: ""                          # a role with REPLICATION (docs/switchover.md)
+      # user: failoverd_replication     # a role with REPLICATION (docs/switchover.md); "" for none
       # password_file: /etc/failoverd/replication   # or password: {credential: NAME}
       database: postgres
       sslmode: prefer
@@ -121,7 +122,7 @@ clusters:
     rejoin_delay: 60s                   # how long an old primary stays stopped before it rejoins;
                                         # without this key, only one with lost commits waits
     rebuild:                            # how a full copy of a node is made (docs/rebuild.md)
-      automatic: false                  # also rebuild a standby whose WAL is gone; setup turns this on
+      automatic: true                   # also rebuild a standby whose WAL is gone
       max_rate: 0                       # limit per second for pg_basebackup, such as 50MB
       # pgbackrest: {stanza: main}      # restore a backup first, and use pg_basebackup only if that fails
       command: []                       # or your own command, which restores into {data_dir}

@@ -42,14 +42,15 @@ _CONFIG_OF_SERVICE = Path("/etc/failoverd/config.yaml")
 @click.option(
     "--auto-recovery/--no-auto-recovery",
     default=None,
-    help="Add the settings for recovery without an operator, including the dead-man switch. With"
-    " --yes, an existing configuration gets them only if you pass this option.",
+    help="--no-auto-recovery writes the settings that leave a lost host, a primary that cannot"
+    " commit and the like to an operator. --auto-recovery removes them, and adds the dead-man"
+    " switch to a written fencing.ladder.",
 )
 @click.option(
     "--start-gate/--no-start-gate",
     default=None,
-    help="Install the start gate. With --yes, an existing installation gets it only if you pass"
-    " this option or --auto-recovery.",
+    help="Install the start gate, which is the default. --no-start-gate writes into the"
+    " configuration that you accept its absence.",
 )
 @click.option(
     "--keeper/--no-keeper",
@@ -60,7 +61,7 @@ _CONFIG_OF_SERVICE = Path("/etc/failoverd/config.yaml")
 )
 @click.option("--health-port", type=click.IntRange(1, 65535), metavar="PORT", help="Answer"
               " Patroni-compatible health checks on this port of each host [Patroni's, or"
-              " 8008]. This also installs the start gate.")  # fmt: skip
+              " 8008].")  # fmt: skip
 @click.option(
     "--templated",
     type=click.Choice(["config.yaml", "pg_hba.conf"]),

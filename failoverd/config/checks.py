@@ -219,12 +219,12 @@ def _check_fence_limit(
 
 
 def _check_dead_man(name: str, cluster: models.Cluster) -> Iterator[Problem]:
-    """Check the requirements of the dead-man switch, if it is one of the fencing methods.
+    """Check the requirements of the dead-man switch, if it is a written fencing method.
 
     It must be the last method, `stop` must be a method too, and at least two nodes must be eligible
     for promotion. A single node is exempt, because its switch is simply not armed.
     """
-    ladder = cluster.fencing.ladder
+    ladder = cluster.fencing.ladder if "ladder" in cluster.fencing.model_fields_set else []
     for number, rung in enumerate(ladder):
         if rung.dead_man is None:
             continue

@@ -20,8 +20,8 @@ from failoverd.core.facts.versions import NEWEST_MAJOR, OLDEST_MAJOR
 from failoverd.core.readiness.server_checks import PRIVILEGES, grant_statements, wanted_privileges
 from failoverd.text import sql_identifier, sql_literal
 
-REPLICATION_ROLE, HEALTH_ROLE = "failoverd_replication", "failoverd_health"
-"""The names that `failoverd setup` chooses."""
+HEALTH_ROLE = "failoverd_health"
+"""The role that `failoverd setup` creates for the health checks."""
 
 ITERATIONS = 4096
 MOST_ITERATIONS = 10_000_000

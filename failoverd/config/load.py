@@ -19,6 +19,7 @@ from failoverd.config.default_paths import may_make, own_socket, own_state_dir
 from failoverd.config.descriptions import key_descriptions
 from failoverd.config.document import ConfigurationErrors, Document, Message, Place, read
 from failoverd.config.models import Cluster, Configuration
+from failoverd.config.replication import with_existing_role
 from failoverd.config.section import Section
 from failoverd.config.values import WrongValueError
 
@@ -204,6 +205,9 @@ def load(file: Path, *, check_files: bool = True, text: str | None = None) -> Co
         invalid, reported = _validation_messages(error, document)
         messages += invalid
         configuration = _well_formed_part(document.data)
+    if configuration is not None and check_files:
+        clusters = {name: with_existing_role(c) for name, c in configuration.clusters.items()}
+        configuration = configuration.model_copy(update={"clusters": clusters})
     if configuration is not None:
         problems = [*checks.check_together(configuration), *checks.check_paths(configuration)]
         if check_files:

@@ -53,6 +53,7 @@ from failoverd.core.facts.dead_man import (
     LONGEST_TTL_S,
     SHORTEST_TTL_S,
 )
+from failoverd.core.facts.reserved_names import REPLICATION_ROLE
 from failoverd.core.policy import Choice, CooldownMode, Mode, OnCrash, OnSplitBrain, RejoinChoice
 
 Manager = Literal["patroni", "repmgrd", "pg_autoctl", "pacemakerd", "stolon-keeper"]
@@ -137,7 +138,7 @@ class Detection(Section):
 
     interval: Span = duration("1s")
     """Polling interval, measured from the start of one round of probes to the next."""
-    fresh_interval: Span = duration("1s")
+    fresh_interval: Span = duration("10s")
     """How often a new connection is tested in addition to the persistent session.
 
     A standby is tested at most as often as its host is probed over SSH. While a failure is
@@ -182,7 +183,7 @@ class Failover(Section):
     """Minimum time after a failover before another automatic one."""
     max_per_day: Annotated[int, Field(ge=1)] = 3
     """Maximum number of automatic failovers in 24 hours."""
-    cooldown_mode: Annotated[CooldownMode, Field(strict=False)] = CooldownMode.STRICT
+    cooldown_mode: Annotated[CooldownMode, Field(strict=False)] = CooldownMode.PREFER_RESTART
     """What `cooldown` and `max_per_day` do when the primary cannot be restarted.
 
     `strict` waits for an operator. `prefer_restart` fails over anyway (docs/restarts.md).
@@ -193,17 +194,21 @@ class Failover(Section):
     If it is set, `max_data_loss` limits only the replication lag at the last contact. Otherwise
     those writes are estimated from the peak WAL rate and count against `max_data_loss`.
     """
-    max_commit_stall: Annotated[Duration, at_least(10, "is too short", "10s")] | None = None
+    max_commit_stall: Annotated[Duration, at_least(10, "is too short", "10s")] | None = duration(
+        "20s"
+    )
     """How long applications may be unable to commit, for any cause, before a standby takes over.
 
-    It applies whatever `on_half_hung` and `on_unwritable` say (docs/detection.md).
+    `null` turns this off. So does writing `wait` for `on_half_hung` or `on_unwritable`, unless this
+    key is written too (docs/detection.md).
     """
     restart: bool = True
     """Restart crashed servers where that cannot create a second primary (docs/restarts.md)."""
-    restart_without_standbys: bool = False
+    restart_without_standbys: bool | None = None
     """Restart a crashed primary while a standby is unreachable, in some cases (docs/restarts.md).
 
-    If that standby was promoted by hand in the meantime, there are then two primaries.
+    By default, that is done only if the standby could not commit had it been promoted by hand.
+    `true` takes that risk of two primaries, and `false` always waits.
     """
     on_crash: Annotated[OnCrash, Field(strict=False)] = OnCrash.FAILOVER
     """Whether to try `failover` or `restart` first if the primary has crashed."""
@@ -349,16 +354,21 @@ _REFUSED_RUNGS = {
     " has stopped"
 }
 
+_LADDER: list[Any] = ["stop", {"dead_man": {}}]
+
 
 class Fencing(Section):
     """How the old primary is prevented from accepting writes (docs/fencing.md)."""
 
     require: Literal["proof"] = "proof"
     """No standby is promoted without proof that the old primary is fenced."""
-    ladder: Annotated[list[Rung], Field(min_length=1, json_schema_extra={"default": ["stop"]})] = (
-        Field(default_factory=lambda: [Rung(stop=Stop())])
+    ladder: Annotated[list[Rung], Field(min_length=1, json_schema_extra={"default": _LADDER})] = (
+        Field(default_factory=lambda: [Rung.model_validate(rung) for rung in _LADDER])
     )
-    """Fencing methods, tried in order until one succeeds."""
+    """Fencing methods, tried in order until one succeeds.
+
+    Unless this key is written, the dead-man switch is armed only on a host with the start gate.
+    """
 
     @property
     def dead_man(self) -> DeadMan | None:
@@ -444,13 +454,17 @@ class Node(Section):
 class Replication(Section):
     """How a standby that failoverd configures connects to the primary."""
 
-    user: Annotated[str, Field(pattern=r"^[^\x00-\x1f]*$")] = ""
-    """Role with REPLICATION and access to the functions that pg_rewind needs.
+    user: Annotated[str, Field(pattern=r"^[^\x00-\x1f]*$")] = REPLICATION_ROLE
+    """Role with REPLICATION and access to the functions that pg_rewind needs, or "" for none.
 
     `failoverd grants --replication ROLE` prints the SQL. Switchover and rejoin require this role.
+    Unless you write it, its password or `keeper`, it is used only if `password_file` exists.
     """
-    password_file: AbsolutePath | None = None
-    """File on the daemon's host that contains only the password."""
+    password_file: AbsolutePath | None = Path("/etc/failoverd/replication")
+    """File on the daemon's host that contains only the password.
+
+    If you write `user` or `password`, this key has no default.
+    """
     password: Secret | None = None
     """Source of the password, as an alternative to `password_file`."""
     database: Line = "postgres"
@@ -463,6 +477,14 @@ class Replication(Section):
     """Path of the role's client certificate on the database hosts, if one is required."""
     sslkey: MaybePath = ""
     """Path of the client certificate's private key on the database hosts."""
+
+    @model_validator(mode="after")
+    def _drop_default_password(self) -> Self:
+        """Keep the default role's password from being sent for another role."""
+        written = self.model_fields_set
+        if written & {"user", "password"} and "password_file" not in written:
+            vars(self)["password_file"] = None
+        return self
 
 
 class Keeper(Section):
@@ -496,10 +518,10 @@ class PgBackRest(Section):
 class Rebuild(Section):
     """How `add`, `rebuild` and `rejoin` make a full copy of the cluster (docs/rebuild.md)."""
 
-    automatic: bool = False
+    automatic: bool = True
     """With `rejoin: auto`, also rebuild a standby that has fallen behind the primary's oldest WAL.
 
-    `failoverd setup` sets this for a new cluster.
+    Its old data directory is kept.
     """
     max_rate: Annotated[Size, AfterValidator(lambda rate: copy_rate(f"{rate}B"))] = 0
     """Maximum transfer rate of pg_basebackup per second, such as 50MB, or 0 for no limit."""

@@ -15,6 +15,7 @@ from failoverd.config.models import (
     AnyRung,
     Cluster,
     DeadMan,
+    Failover,
     Keeper,
     Node,
     OwnCommand,
@@ -27,6 +28,7 @@ from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.values import NodeName, TargetName
 from failoverd.core.policy import (
     NO_LIMIT_S,
+    Choice,
     DeadManPolicy,
     NodePolicy,
     Policy,
@@ -147,7 +149,7 @@ def to_policy(cluster: Cluster, daemon: Daemon | None = None) -> Policy:
         nodes={NodeName(node): _node(cluster, node) for node in cluster.nodes},
         max_data_loss_bytes=failover.max_data_loss,
         max_unseen_writes_s=failover.max_unseen_writes,
-        max_commit_stall_s=failover.max_commit_stall,
+        max_commit_stall_s=_commit_stall_limit_s(failover),
         power_off_s=sum(
             (
                 rung.section.timeout
@@ -200,12 +202,21 @@ def _with_units(section: Section, but: Collection[str] = ()) -> dict[str, Any]:
     }
 
 
+def _commit_stall_limit_s(failover: Failover) -> float | None:
+    """Return the limit in effect. The default does not override an operator's written `wait`."""
+    written = failover.model_fields_set
+    choices = (getattr(failover, key) for key in written & {"on_half_hung", "on_unwritable"})
+    is_off = Choice.WAIT in choices and "max_commit_stall" not in written
+    return None if is_off else failover.max_commit_stall
+
+
 def _dead_man(cluster: Cluster) -> DeadManPolicy | None:
     rung = cluster.fencing.dead_man
     if rung is None:
         return None
     named = None if rung.standbys is None else frozenset(NodeName(name) for name in rung.standbys)
-    return DeadManPolicy(rung.ttl, named)
+    is_default = "ladder" not in cluster.fencing.model_fields_set
+    return DeadManPolicy(rung.ttl, named, needs_gate=is_default)
 
 
 def _node(cluster: Cluster, name: str) -> NodePolicy:

@@ -1,10 +1,24 @@
-"""Fills in `synchronous` and `keeper` for a cluster whose section does not write `synchronous`."""
+"""Settles the defaults for replication that depend on more than the configuration's text."""
 
 from __future__ import annotations
 
+import os
+
 from failoverd.config.daemon_section import Daemon
-from failoverd.config.models import Cluster, Keeper
+from failoverd.config.models import Cluster, Keeper, Replication
 from failoverd.core.facts.keeper import is_keeper
+
+
+def with_existing_role(cluster: Cluster) -> Cluster:
+    """Return the section without the default replication role, if `setup` has yet to create it."""
+    role, written = cluster.replication, cluster.replication.model_fields_set
+    is_required = written & {"user", "password", "password_file"} or cluster.keeper is not None
+    if is_required or os.access(role.password_file or "", os.F_OK):
+        return cluster
+    # Unlike `model_copy`, this does not mark the keys as written.
+    keys = {**dict(role), "user": "", "password_file": None}
+    sections = {**dict(cluster), "replication": Replication.model_construct(written, **keys)}
+    return Cluster.model_construct(cluster.model_fields_set, **sections)
 
 
 def is_synchronous_written(cluster: Cluster) -> bool:

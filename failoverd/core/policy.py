@@ -91,6 +91,8 @@ class DeadManPolicy:
     ttl_s: float
     standbys: frozenset[NodeName] | None = None
     """The standbys that the dead-man switch may poll, or None for all that can be promoted."""
+    needs_gate: bool = stored(False, added=True)
+    """Whether only a host with the start gate gets the switch, because nobody has asked for it."""
 
 
 NO_LIMIT_S = 366 * 86400.0
@@ -170,7 +172,8 @@ class Policy:
     switchover_max_lag_bytes: int = 16 * 1024 * 1024
 
     restart: bool = stored(True, added=True)
-    restart_without_standbys: bool = stored(False, added=True)
+    restart_without_standbys: bool | None = stored(False, added=True)
+    """None allows it only if the unreachable standbys could not commit after a promotion."""
     on_crash: OnCrash = stored(OnCrash.FAILOVER, added=True)
     cooldown_mode: CooldownMode = stored(CooldownMode.STRICT, added=True)
     max_unseen_writes_s: float | None = stored(None, added=True)
@@ -200,6 +203,18 @@ class Policy:
     @property
     def threshold_s(self) -> float:
         return self.failures * self.interval_s
+
+    @property
+    def bounds_unseen_writes(self) -> bool:
+        """Whether an armed dead-man switch must limit how long the primary can write unobserved.
+
+        The polls then keep their pace, and the lease is not renewed while the lag is unknown.
+        """
+        return self.max_unseen_writes_s is not None or self.synchronous_managed
+
+    def has_switch(self, *, is_gated: bool) -> bool:
+        """Return whether a primary with or without a start gate gets a dead-man switch."""
+        return self.dead_man is not None and (is_gated or not self.dead_man.needs_gate)
 
     @property
     def salvages_slots(self) -> bool:

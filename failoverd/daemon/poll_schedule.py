@@ -258,7 +258,7 @@ def poll_interval_s(pace: Pace, now: Instant, machine: Machine, policy: Policy) 
     """
     is_disarmed = policy.dead_man is not None and machine.dead_man is None
     is_fence_impossible = is_disarmed and not policy.fences_without_host
-    if policy.max_unseen_writes_s is not None and not is_fence_impossible:
+    if policy.bounds_unseen_writes and not is_fence_impossible:
         return policy.interval_s
     if pace.is_prompt or not pace.is_still_slow(now):
         return policy.interval_s

@@ -17,6 +17,7 @@ import yaml
 from failoverd.config.grants import grants
 from failoverd.config.models import Manager
 from failoverd.core.facts.keeper import KEEPER_PREFIX
+from failoverd.core.readiness.recovery_checks import WITHOUT_GATE
 from failoverd.demo import postgres
 from failoverd.demo.postgres import SUPERUSER, Binaries, Server
 
@@ -145,6 +146,9 @@ def write_configuration(pair: Pair, port: int) -> Path:
         },
         "sql": {"user": MONITOR, "password_file": str(pair.password_file), "sslmode": "disable"},
         "replication": {"user": REPLICATOR, "password_file": str(pair.replication_file)},
+        # No service starts these servers, so they have no start gate and no dead-man switch.
+        "accept_differences": [WITHOUT_GATE],
+        "fencing": {"ladder": ["stop"]},
         "rejoin": "manual",  # The demo ends with the failover.
     }
     daemon = {

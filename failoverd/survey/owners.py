@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.config.grants import HEALTH_ROLE, REPLICATION_ROLE
+from failoverd.config.grants import HEALTH_ROLE
 from failoverd.config.models import Configuration
+from failoverd.core.facts.reserved_names import REPLICATION_ROLE
 from failoverd.core.readiness.survey import DaemonHostReadiness
 
 

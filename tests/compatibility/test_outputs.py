@@ -195,6 +195,15 @@ def test_configuration_schema_is_compatible(still_there):
     current["$defs"]["Cluster"]["properties"]["limits"]["default"]["rejoin"] = "720min"
     # An existing cluster keeps its replication: tests/unit/daemon/test_cluster_setup.py.
     current["$defs"]["Cluster"]["properties"]["synchronous"]["default"] = "unmanaged"
+    # The changelog lists these changed defaults, each with the line that restores the earlier one.
+    for section, key, earlier in (
+        ("detection", "fresh_interval", "1s"),
+        ("fencing", "ladder", ["stop"]),
+        ("replication", "user", ""),
+        ("replication", "password_file", None),
+    ):
+        current["$defs"][section.title()]["properties"][key]["default"] = earlier
+        current["$defs"]["Cluster"]["properties"][section]["default"][key] = earlier
     still_there("configuration", current)
 
 

@@ -13,8 +13,8 @@ HEAD = """# Configuration
 
 This page lists every key of `/etc/failoverd/config.yaml`. Only `nodes` is required;
 [config.yaml](../config.yaml) is an example with all keys. `failoverd check` reports mistakes, and
-`failoverd reload` applies the file. The defaults apply to keys that you omit. For some keys,
-`failoverd setup` [writes other values](upgrade.md#earlier-defaults).
+`failoverd reload` applies the file. The defaults apply to keys that you omit. `failoverd setup`
+and the Ansible role write only what they discover or are told.
 
 Write durations like `10s`, `5min` or `12h`, and sizes like `16MB`. Passwords and private keys go in
 files that only their owner can read. An external program or a step fails if it exceeds its

@@ -1,4 +1,4 @@
-"""Builders for clusters as `setup` configures them, with start gates and a dead-man switch."""
+"""Builders for asynchronous clusters with lenient limits, start gates and a dead-man switch."""
 
 from __future__ import annotations
 

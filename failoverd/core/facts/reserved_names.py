@@ -1,4 +1,4 @@
-"""The names of replication slots and connections that have a meaning to failoverd."""
+"""The names of slots, connections and roles that have a meaning to failoverd."""
 
 from __future__ import annotations
 
@@ -9,6 +9,9 @@ COPY_CLIENTS = frozenset(
     | {"barman", "barman_receive_wal", "barman_streaming_backup"}
 )
 """The application names of WAL receivers that are not standbys. The first is failoverd's copy."""
+
+REPLICATION_ROLE = "failoverd_replication"
+"""The default role for replication, which `failoverd setup` creates."""
 
 FROZEN_SLOT = "failoverd_frozen_"
 """The prefix of the `primary_slot_name` that marks a standby as detached for a failover.

@@ -271,7 +271,8 @@ def _elect(
     if proof is None:
         terms = replace(election_terms(None, policy, None, None), is_primary_gone=True)
         terms = replace(terms, keeper=observed_keeper(machine))
-        terms = replace(terms, stops_within_s=stops_within_s(policy) if policy.dead_man else None)
+        has_switch = policy.has_switch(is_gated=memory.primary in machine.gates)
+        terms = replace(terms, stops_within_s=stops_within_s(policy) if has_switch else None)
     else:
         frozen = {n: Frozen(n, fork, memory.timeline, SavedSettings(())) for n in followers}
         terms = final_terms(None, machine, policy, proof, {**machine.frozen, **frozen})

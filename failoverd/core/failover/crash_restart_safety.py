@@ -148,10 +148,11 @@ def why_not_restart_if_down(
     if replaced_by:
         return f"{listed(replaced_by)} may have been promoted"
     unseen = unseen_nodes(machine, policy)
-    may_ignore = (policy.restart_without_standbys or requested) and all(
+    may_start_alone = _may_start_without(machine, unseen, policy)
+    may_ignore = (may_start_alone or requested) and all(
         _vanished_before_the_primary(machine, other, policy) for other in unseen
     )
-    if policy.restart_without_standbys and (
+    if may_start_alone and (
         _was_stopped_by_switch(down_facts(machine, node)) or _failed_while_daemon_was_away(machine)
     ):
         may_ignore = may_ignore or not any(_responds(machine, other) for other in unseen)
@@ -159,6 +160,19 @@ def why_not_restart_if_down(
     if unseen and (not may_ignore or any(was_promoted(machine, other) for other in unseen)):
         return why_unseen(machine, unseen)
     return ""
+
+
+def _may_start_without(machine: Machine, unseen: Sequence[NodeName], policy: Policy) -> bool:
+    """Return whether `restart_without_standbys`, or its default, covers these unreachable nodes.
+
+    A managed standby carries synchronous_standby_names, and the keeper follows only the journal's
+    primary. If it was promoted by hand, only the other unreachable nodes could acknowledge for it.
+    """
+    if policy.restart_without_standbys is not None:
+        return policy.restart_without_standbys
+    servers = filter(None, (machine.view.report(node).last_server for node in unseen))
+    would_wait = all(server.synchronous_standby_names for server in servers)
+    return policy.synchronous_managed and would_wait and len(unseen) <= policy.synchronous_count
 
 
 def why_unseen(machine: Machine, nodes: Sequence[NodeName]) -> str:

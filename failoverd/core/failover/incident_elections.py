@@ -180,9 +180,9 @@ def stops_within_s(policy: Policy) -> float:
 def _unseen_bound_s(policy: Policy) -> float | None:
     """Return how long the primary can write unobserved before its dead-man switch stops it.
 
-    Return None if `max_unseen_writes` is not set, because the bound holds only with that setting.
+    Return None if the lease may be renewed while the primary's WAL position is unknown.
     """
-    return None if policy.max_unseen_writes_s is None else stops_within_s(policy)
+    return stops_within_s(policy) if policy.bounds_unseen_writes else None
 
 
 def final_election(

@@ -16,10 +16,9 @@ from failoverd.core.policy import Mode
 from failoverd.core.readiness import decisions
 from failoverd.core.readiness.certificate_checks import judge_certificate
 from failoverd.core.readiness.fixes import RELOAD, Fix, as_postgres, here, psql
+from failoverd.core.readiness.recovery_checks import INSTALL_GATE
 from failoverd.core.readiness.recovery_time import (
     MEANING,
-    USUAL_COMMIT_STALL_S,
-    USUAL_MAX_LAG_MB,
     unseen_writes_to_allow_s,
 )
 from failoverd.core.readiness.survey import (
@@ -37,6 +36,7 @@ from failoverd.core.readiness.survey import (
     passes,
     warns,
 )
+from failoverd.core.reconcile.dead_man_conditions import lacks_required_gate
 from failoverd.text import listed, shell_word, size, span, they
 
 STATE_DIR_FAIL_BYTES, STATE_DIR_WARN_BYTES = 64 << 20, 1 << 30
@@ -227,6 +227,8 @@ def dead_man(survey: Survey) -> Check | None:
     if survey.dead_man_pending:
         return not_known(f"{_DEAD_MAN} is about to be armed")
     message = f"{_DEAD_MAN} is not armed: {survey.dead_man}"
+    if survey.primary and lacks_required_gate(survey.view.report(survey.primary), survey.policy):
+        return warns(decisions.NOT_ARMED, message, here(INSTALL_GATE))
     if _limits_prevent_arming(survey):
         return warns(decisions.NOT_ARMED, message, *_loss_limit_fixes(survey))
     return fails(
@@ -262,10 +264,6 @@ def _limits_prevent_arming(survey: Survey) -> bool:
 _RESTORE_RECEIVERS = here(
     "failoverd status", "this shows why commits are not protected by synchronous replication now"
 )
-_BY_SETUP = here(
-    "failoverd setup --auto-recovery",
-    "or run this instead, which writes the settings for automatic recovery (docs/install.md)",
-)
 
 
 def _loss_limit_fixes(survey: Survey) -> tuple[Fix, ...]:
@@ -285,13 +283,7 @@ def _loss_limit_fixes(survey: Survey) -> tuple[Fix, ...]:
         f"an isolated asynchronous primary can then lose its last {seconds} s of commits"
         " (max_unseen_writes)"
     )
-    if policy.max_unseen_writes_s is None:
-        limits = f"max_unseen_writes: {seconds}s, max_data_loss: {USUAL_MAX_LAG_MB}MB"
-        if policy.max_data_loss_bytes > USUAL_MAX_LAG_MB << 20:
-            limits = f"max_unseen_writes: {seconds}s"
-        lag = "A failover can also lose the standby's lag, up to max_data_loss."
-        return (here(f"failover: {{{limits}}}", f"{cost}. {lag}"), _BY_SETUP)
-    if policy.max_unseen_writes_s < seconds:
+    if (policy.max_unseen_writes_s or 0) < seconds:
         return (here(f"failover: {{max_unseen_writes: {seconds}s}}", cost),)
     if any(is_stalled(survey.view.server(node)) for node in survey.standbys):
         return (here("first fix the failure of the `streaming` check"),)
@@ -543,7 +535,7 @@ def not_covered(survey: Survey) -> Check | None:
             decisions.STALLS_BY_HAND,
             "a primary that runs but cannot commit, as on a hung disk, may need an operator",
             here(
-                f"failover: {{max_commit_stall: {USUAL_COMMIT_STALL_S}s}}",
+                "failover: {max_commit_stall: 20s}",
                 "with this key in that section, a standby takes over (docs/detection.md)",
             ),
         )

@@ -197,7 +197,7 @@ CONFIRMED_BY_HAND = caution(
 )
 STALLS_BY_HAND = caution(
     "not_covered",
-    "Without `max_commit_stall`, you have chosen to replace by hand a primary that cannot commit.",
+    "With `max_commit_stall` off, you have chosen to replace by hand a primary that cannot commit.",
 )
 READ_ONLY_DATABASE = hazard("writable_databases", "A database is set read-only.")
 BYPASSES_SYNC = hazard("synchronous_commit", "Some commits bypass synchronous replication.")
@@ -225,7 +225,8 @@ UNTESTED_APPLICATION = caution(
 )
 NO_GATE = caution(
     "start_gate",
-    "The gate is optional, and one from an older release still holds back a replaced primary.",
+    "A gate from an older release still holds back a replaced primary. A start script of your own"
+    " cannot be tested, and a missing gate only warns if you have accepted that.",
 )
 GATE_INCOMPLETE = polled("start_gate", "A part of an installed gate has gone missing.")
 TUNNEL_STOPS_FIRST = caution(

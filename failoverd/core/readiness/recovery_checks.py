@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness import decisions
-from failoverd.core.readiness.fixes import as_root, here
+from failoverd.core.readiness.comparison.difference import is_accepted
+from failoverd.core.readiness.concerns import acceptance_key
+from failoverd.core.readiness.fixes import Fix, as_root, here
 from failoverd.core.readiness.survey import (
     Check,
     GateStatus,
@@ -13,6 +15,7 @@ from failoverd.core.readiness.survey import (
     OfHost,
     Row,
     Survey,
+    fails,
     not_known,
     passes,
     warns,
@@ -20,6 +23,8 @@ from failoverd.core.readiness.survey import (
 from failoverd.text import listed, shell_word
 
 INSTALL_GATE = "failoverd setup --start-gate"
+WITHOUT_GATE = acceptance_key("start_gate")
+"""The entry of `accept_differences` that reduces a missing start gate to a warning."""
 _RISK = (
     "if this node is replaced as the primary while its host is down, it can accept writes again"
     " when the host boots"
@@ -29,7 +34,8 @@ _RISK = (
 def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The unit or script that starts the server runs the start gate first.
 
-    The gate keeps a replaced primary from accepting writes again when its host boots.
+    The gate keeps a replaced primary from accepting writes again when its host boots. If
+    `accept_differences` lists `warning:start_gate`, a missing gate is only a warning.
     """
     gate = host.start_gate
     if gate is None:
@@ -72,8 +78,8 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
         "this asks for confirmation; see docs/dead-man.md for the costs",
     )
     if gate == GateStatus():
-        return warns(
-            decisions.NO_GATE,
+        return _missing_gate(
+            survey,
             "the host program is too old to restart the server or to"
             f" keep it from starting: {_RISK}",
             install,
@@ -87,14 +93,20 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
             " root's home"
         )
         state_dir = here("postgres: {host_state_dir: /var/lib/postgresql/.failoverd}", note)
-        return warns(decisions.NO_GATE, message, state_dir, install)
+        return _missing_gate(survey, message, state_dir, install)
     if gate.state != "none" and (arguments.get("start_command") or not host.unit):
         note = (
             "this prints a line to add to your start script; the check passes once that script has"
             " started the server"
         )
         return warns(decisions.NO_GATE, message, here(INSTALL_GATE, note))
-    return warns(decisions.NO_GATE, message, install)
+    return _missing_gate(survey, message, install)
+
+
+def _missing_gate(survey: Survey, message: str, *fixes: Fix) -> Check:
+    if is_accepted(WITHOUT_GATE, survey.accepted_differences):
+        return warns(decisions.NO_GATE, message, *fixes)
+    return fails(message, *fixes)
 
 
 def _unknown_tunnels(node: NodeName, gate: GateStatus) -> Check | None:

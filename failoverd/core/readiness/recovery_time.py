@@ -132,9 +132,6 @@ REPLAYED_BYTES_S = 30 << 20
 
 
 USUAL_UNSEEN_WRITES_S = 10
-USUAL_COMMIT_STALL_S = 20
-USUAL_MAX_LAG_MB = 128
-"""The `max_data_loss` to propose together with `max_unseen_writes`."""
 
 
 def unseen_writes_to_allow_s(policy: Policy) -> int:

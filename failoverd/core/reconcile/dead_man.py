@@ -225,7 +225,8 @@ def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: 
         is_waiting = arming is not None and (arming.phase is Phase.LOST or arming.failed > 0)
         return disarm_dead_man(machine, too_slow_text(machine)) if is_waiting else machine
     if arming is None:
-        if isinstance(wanted, str) or not machine.can_choose_epoch or _has_new_gate(machine):
+        is_known = machine.can_choose_epoch and not _may_have_new_gate(machine, policy)
+        if isinstance(wanted, str) or not is_known:
             return machine
         return _request_arming(machine, wanted, dead_man, policy)
     if arming.phase is Phase.DISARMING:
@@ -283,14 +284,14 @@ def _lags_beyond_limit(machine: Machine, arming: Arming, policy: Policy) -> bool
     return min(lags, default=0) > policy.max_data_loss_bytes
 
 
-def _has_new_gate(machine: Machine) -> bool:
-    """Return whether this poll is the first to show the primary's start gate.
+def _may_have_new_gate(machine: Machine, policy: Policy) -> bool:
+    """Return whether this poll is the first to show the primary's start gate, or a later one must.
 
     Once that is closed, the switch would be armed again, and could not fence in the meantime.
     """
     report, facts = machine.primary_report, machine.primary_report.host.facts
     is_seen = facts is not None and facts.start_gate in (GateState.OPEN, GateState.CLOSED)
-    return is_seen and report.name not in machine.gates
+    return report.name not in machine.gates and (is_seen or not policy.has_switch(is_gated=False))
 
 
 def _is_gated(machine: Machine) -> bool:

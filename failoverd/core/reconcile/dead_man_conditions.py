@@ -13,7 +13,7 @@ from collections import Counter
 from failoverd.core.diagnosis.diagnosis import GONE
 from failoverd.core.diagnosis.streaming import streams_on
 from failoverd.core.diagnosis.wal_rate import RATE_HALVES_S
-from failoverd.core.facts.cluster import Outcome
+from failoverd.core.facts.cluster import GateState, NodeReport, Outcome
 from failoverd.core.facts.dead_man import FIRES_WITHIN_S, TTL_S
 from failoverd.core.facts.values import Instant, NodeName, Now
 from failoverd.core.failover.election import Election
@@ -100,6 +100,8 @@ def wanted_standbys(
     if rule:
         return rule
     gate = machine.gates.get(machine.primary_report.name)
+    if gate is None and lacks_required_gate(machine.primary_report, policy):
+        return f"{machine.memory.primary} has no start gate"
     if gate is not None and not gate.holds:
         return f"the start gate of {machine.memory.primary} is not closed or not in place"
     machine = _with_rejoins_finished(machine)
@@ -115,6 +117,13 @@ def wanted_standbys(
         return without_disk.sentence
     missing = _NO_WITNESS if keeps_lease(machine) else _NO_STANDBY
     return standbys_to_name(machine, dead_man, policy) or missing
+
+
+def lacks_required_gate(primary: NodeReport, policy: Policy) -> bool:
+    """Return whether the switch needs a start gate, and the primary's host was seen without one."""
+    facts = primary.host.facts
+    is_absent = facts is not None and facts.start_gate in (GateState.NONE, GateState.UNSUPPORTED)
+    return is_absent and policy.dead_man is not None and policy.dead_man.needs_gate
 
 
 def too_slow_text(machine: Machine) -> str:
@@ -259,7 +268,7 @@ def _is_seen_only_on_host(machine: Machine, since: Instant, policy: Policy) -> b
     is_full = report.server is not None and report.fresh.outcome is Outcome.TOO_MANY_CONNECTIONS
     is_full = is_full and not report.held.ok and machine.memory.commit_stall is None
     has_lasted = report.began_at - since > policy.threshold_s
-    return policy.max_unseen_writes_s is not None and is_full and has_lasted
+    return is_full and has_lasted
 
 
 def _is_lag_unknown(machine: Machine, policy: Policy) -> bool:
@@ -269,7 +278,7 @@ def _is_lag_unknown(machine: Machine, policy: Policy) -> bool:
     cannot see how much it writes.
     """
     report, seen_at = machine.primary_report, machine.memory.primary_lsn_at
-    if policy.max_unseen_writes_s is None or seen_at is None or machine.diagnosis in GONE:
+    if not policy.bounds_unseen_writes or seen_at is None or machine.diagnosis in GONE:
         return False
     if not report.held.ok and report.fresh.outcome in (Outcome.SHUTTING_DOWN, Outcome.STARTING_UP):
         return False  # It commits nothing.

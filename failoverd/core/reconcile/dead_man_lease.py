@@ -78,7 +78,7 @@ def skips_renewals(machine: Machine, policy: Policy) -> bool:
         return True
     if not arming.can_prove:
         return False
-    is_unseen = policy.max_unseen_writes_s is not None and leaves_lease_to_watcher(machine, policy)
+    is_unseen = policy.bounds_unseen_writes and leaves_lease_to_watcher(machine, policy)
     return is_unseen or is_failover_imminent(machine, policy)
 
 

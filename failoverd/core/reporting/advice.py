@@ -110,7 +110,7 @@ def _why_not_automatic(condition: FailsOver, machine: Machine, policy: Policy) -
         return ""
     is_stall = condition in (FailsOver.BY_HALF_HUNG_POLICY, FailsOver.BY_UNWRITABLE_POLICY)
     lacks_rule = is_stall and policy.max_commit_stall_s is None
-    return "failover.max_commit_stall is not set" if lacks_rule else f"{key} is wait"
+    return "failover.max_commit_stall is off" if lacks_rule else f"{key} is wait"
 
 
 def why_node_is_out(machine: Machine, node: NodeName, policy: Policy) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from failoverd.config.models import Cluster
 from failoverd.setup.editing.templates import Templates
@@ -12,7 +12,11 @@ from failoverd.setup.install.access import Access, choose_access
 from failoverd.setup.install.answers import gather_answers
 from failoverd.setup.install.discovery import Discovery
 from failoverd.setup.install.draft import Draft, draft_configuration
-from failoverd.setup.install.offers import should_recover, with_kept_slots
+from failoverd.setup.install.offers import with_kept_slots
+from failoverd.setup.install.recovery_option import (
+    with_accepted_absence_of_gate,
+    with_recovery_option,
+)
 from failoverd.setup.install.run import Run
 from failoverd.setup.install.safeguards import Safeguards, choose_safeguards
 from failoverd.setup.install.synchronous import with_synchronous
@@ -52,6 +56,8 @@ def make_choices(run: Run, discovery: Discovery) -> Choices:
     draft = with_synchronous(run, draft, servers, answers.templates)
     access = choose_access(run, answers, draft, discovery)
     safeguards = choose_safeguards(run, answers, draft, servers, access.replacement)
-    draft = replace(draft, recovers=should_recover(options, dialogue, draft))
+    draft = with_recovery_option(draft, is_wanted=options.auto_recovery)
+    if options.start_gate is False and not any(m.host.has_start_gate for m in safeguards.servers):
+        draft = with_accepted_absence_of_gate(draft)
     draft = with_kept_slots(dialogue, draft, servers[0])
     return Choices(answers.templates, draft, access, safeguards)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from failoverd.core.policy import Mode
@@ -74,9 +74,7 @@ def set_up(
     if discovery.skipped_nodes and (
         offer_new_host_keys(run, but=offered) or any(brought_back.values())
     ):
-        # This is still a repair, so nothing is asked.
-        chosen = replace(options, auto_recovery=bool(options.auto_recovery))
-        run = begin_run(chosen, run.dialogue, daemon)
+        run = begin_run(options, run.dialogue, daemon)
         discovery, outcome = _set_up_hosts(run, add)
         has_added |= bool(discovery.newcomers)
     report_skipped(run, discovery.skipped_nodes)

@@ -10,9 +10,8 @@ from failoverd.config.models import Cluster
 from failoverd.core.policy import Mode
 from failoverd.setup.editing.config_edit import read_configuration
 from failoverd.setup.editing.missing_lines import Lines
-from failoverd.setup.editing.yaml_edit import with_additions
 from failoverd.setup.hosts.findings import Found
-from failoverd.setup.install import auto_recovery, keeper
+from failoverd.setup.install import keeper
 from failoverd.setup.install.answers import Answers
 from failoverd.setup.install.discovery import Discovery, configured_name, other_managers
 from failoverd.setup.install.other_tools import ImportedNode, hand_over
@@ -23,7 +22,7 @@ from failoverd.setup.planning.replication_tls import tls_notes
 
 @dataclass(frozen=True, slots=True)
 class Draft:
-    """The configuration file's text and cluster, before automatic recovery settings are added."""
+    """The configuration file's text and cluster, as setup is going to leave them."""
 
     file: Path
     text: str
@@ -37,15 +36,15 @@ class Draft:
     suggested_lines: Sequence[Lines] = ()
     """The settings for `synchronous` and `keeper` that `cluster` has, but a template lacks."""
     stored: str = ""
-    """The text before it gained `replication_settings` or `keeps_slots`, or "" if it has not."""
+    """The text before setup changed any of its settings, or "" if it has not."""
     imported: Sequence[ImportedNode] = ()
     """The nodes that the previous failover manager's files describe."""
     drops_mode: bool = False
     """Whether to remove `failover.mode` from an existing file, which makes failovers automatic."""
     keeps_slots: bool = False
     """Whether `text` has gained `logical_slots: keep`."""
-    recovers: bool = False
-    """Whether the settings for automatic recovery are added to `text` when it is written."""
+    recovery_changes: tuple[str, ...] = ()
+    """What the options for recovery and the start gate have changed in `text`."""
 
     def with_replication(self, offer: keeper.Offer) -> Draft:
         return replace(
@@ -61,19 +60,6 @@ class Draft:
     def is_held_back(self) -> bool:
         """Return whether an existing file's mode prevents automatic failovers."""
         return self.exists and self.cluster.failover.mode is not Mode.AUTOMATIC
-
-    @property
-    def offer(self) -> auto_recovery.Settings:
-        """Return the settings for automatic recovery that the cluster lacks."""
-        return auto_recovery.missing_settings(self.cluster)
-
-    @property
-    def text_with_offer(self) -> str | None:
-        """Return the configuration text with the settings for automatic recovery added.
-
-        Returns None if the operator has to add them by hand.
-        """
-        return with_additions(self.text, {"clusters": {self.name: self.offer}})
 
 
 def draft_configuration(run: Run, discovery: Discovery, answers: Answers) -> Draft:

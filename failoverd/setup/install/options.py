@@ -26,12 +26,9 @@ class Options:
     before: tuple[Path, ...] = ()
     """Configuration files of the previous failover manager, which describe its nodes."""
     auto_recovery: bool | None = None
-    """Whether to write the settings for automatic recovery, or None if no flag was given."""
+    """False for --no-auto-recovery, True for --auto-recovery, and None without either."""
     start_gate: bool | None = None
-    """Whether to install the script that prevents an unauthorized start as a primary.
-
-    It is None if neither --start-gate nor --no-start-gate was given.
-    """
+    """False for --no-start-gate, True for --start-gate, and None without either."""
     health_port: int | None = None
     """The port for load balancer health checks on each database host, if one was given."""
     keeper: bool | None = None

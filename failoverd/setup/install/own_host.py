@@ -8,7 +8,7 @@ from failoverd.setup.editing.config_edit import load_text
 from failoverd.setup.editing.yaml_edit import without
 from failoverd.setup.hosts import keeper_service
 from failoverd.setup.hosts.shell import SetupError, Shell
-from failoverd.setup.install import auto_recovery, logical_slots
+from failoverd.setup.install import logical_slots
 from failoverd.setup.install.draft import Draft
 from failoverd.setup.steps import steps
 from failoverd.setup.steps.step_kinds import Kind
@@ -20,22 +20,18 @@ def final_steps(draft: Draft, local: Shell, earlier: Sequence[Step], *, starts: 
 
     They run after all other steps, so that the file exists only once it is usable.
     """
-    text = (draft.text_with_offer if draft.recovers else None) or draft.text
-    path, final = str(draft.file), []
+    path, text, final = str(draft.file), draft.text, []
     if not draft.exists:
         group = f":{daemon}" if (daemon := daemon_user(local)) else ""
         step = steps.new_file("", f"{path}: the configuration", path, text, mode="640", owner=group)
         final.append(step.routine(path))
     else:
         if draft.stored:
-            what = "synchronous replication" if draft.replication_settings else "logical slots"
+            what = "synchronous replication" if draft.replication_settings else "settings"
             lines = [f"{path}: {what} for cluster {draft.name}", *draft.replication_settings]
             lines += [logical_slots.SETTING] if draft.keeps_slots else []
+            lines += draft.recovery_changes
             final.append(steps.edited_file("\n".join(lines), path, draft.stored, draft.text))
-        if text != draft.text:
-            title = f"{path}: automatic recovery for cluster {draft.name}"
-            lines = [title, *auto_recovery.as_lines(draft.offer)]
-            final.append(steps.edited_file("\n".join(lines), path, draft.text, text))
         if draft.drops_mode:
             final.append(_mode_step(draft, text))
     changes_locally = any(step.node == "" for step in (*earlier, *final))

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from failoverd.durable_file import exists
-from failoverd.setup.editing.missing_lines import CONFIG
 from failoverd.setup.health import balancer, health_responder
 from failoverd.setup.hosts.findings import Member
 from failoverd.setup.hosts.shell import Shell
@@ -34,50 +33,20 @@ class Safeguards:
 def choose_safeguards(
     run: Run, answers: Answers, draft: Draft, servers: Sequence[Member], replacement: Replacement
 ) -> Safeguards:
-    """Return the safeguards that were asked for, or that the hosts have already."""
+    """Return the start gates, and the responders if they were asked for or are installed."""
     options, cluster = run.options, with_found(draft.cluster, servers)
     servers = with_recorded_safeguards(replacement.without_passwords(servers), run.record)
     if servers[0].host.health_address and (
         health_responder.ACCOUNT in replacement.roles or exists(options.health_file)
     ):
         answers = replace(answers, has_balancer=True)
-    if not _should_gate(options, run.dialogue, answers, draft, servers):
+    if options.start_gate is False:
         return Safeguards(servers, (), ())
     gates = start_gates(cluster, servers)
     steps = [gate.step() for gate in gates]
     if gates and answers.has_balancer:
         steps += _health_steps(options, run.dialogue, draft, run.local, gates)
     return Safeguards(servers, gates, steps)
-
-
-def _should_gate(
-    options: Options, dialogue: Dialogue, answers: Answers, draft: Draft, servers: Sequence[Member]
-) -> bool:
-    """Return whether to install or update the start gate.
-
-    The start gate is a script that can keep PostgreSQL from starting as a primary. Because that
-    changes behaviour, `--yes` alone does not add it to an existing installation: a script may run
-    `setup --yes` after every upgrade.
-    """
-    if options.start_gate is not None:
-        return options.start_gate
-    is_in_use = any(member.host.has_start_gate for member in servers)
-    is_first = CONFIG in answers.templates.files and not any(
-        member.host.watched for member in servers
-    )
-    if (
-        is_in_use
-        or is_first
-        or options.auto_recovery
-        or answers.has_balancer
-        or not (draft.exists and options.yes)
-    ):
-        return True
-    dialogue.say(
-        "\nThe start gate is not installed, and --yes alone does not add it. To install it:\n"
-        "  failoverd setup --start-gate"
-    )
-    return False
 
 
 def _health_steps(

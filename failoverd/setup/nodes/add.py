@@ -12,6 +12,7 @@ from dataclasses import replace
 import click
 
 from failoverd.config.models import Cluster
+from failoverd.config.replication import with_existing_role
 from failoverd.core.facts.reserved_names import slot_name
 from failoverd.observability.documents import Status
 from failoverd.setup.editing.config_edit import read_configuration
@@ -177,11 +178,11 @@ def _create(addition: Addition) -> None:
 
 
 def _refuse_unless_daemon_copies(session: Session) -> None:
-    if not session.configuration.cluster.replication.user:
+    if not with_existing_role(session.configuration.cluster).replication.user:
         raise SetupError(
-            "copying the data needs a replication role. Add `replication: {user: ...,"
-            f" password_file: ...}}` to {session.configuration.file}, and run `failoverd setup`,"
-            " which creates the role."
+            "copying the data needs a replication role. Unless"
+            f' {session.configuration.file} sets replication.user to "", this creates one:'
+            " failoverd setup"
         )
     status = session.daemon.require("it copies the primary's data to the new standby")
     if status["paused_by"] is not None:

@@ -14,7 +14,6 @@ from pydantic import ValidationError
 
 from failoverd.config.conninfo import NotUnderstood, parse_conninfo
 from failoverd.config.grants import (
-    REPLICATION_ROLE,
     has_password,
     verifier,
 )
@@ -25,6 +24,7 @@ from failoverd.config.section import Ssh
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import Installation
 from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE
+from failoverd.core.facts.reserved_names import REPLICATION_ROLE
 from failoverd.core.facts.values import NodeName
 from failoverd.core.facts.versions import NEWEST_MAJOR, OLDEST_MAJOR
 from failoverd.daemon.connections import installed_program
@@ -76,16 +76,14 @@ def configuration_text(
     cluster: dict[str, Any] = {
         "nodes": nodes,
         **shared,
-        "replication": {
-            "user": REPLICATION,
-            "password_file": f"{folder}/replication",
-            **tls_keys(members),
-        },
-        # A login costs ten times as much as a poll, and any failed poll tests one at once.
-        "detection": {"fresh_interval": "10s"},
+        "replication": tls_keys(members),
     }
     if folder != USUAL_FOLDER:
         cluster["sql"] = {"password_file": f"{folder}/password"}
+        cluster["replication"] = {
+            "password_file": f"{folder}/replication",
+            **cluster["replication"],
+        }
         cluster["ssh"] |= {
             "key_file": f"{folder}/id_ed25519", "known_hosts": f"{folder}/known_hosts",
         }  # fmt: skip

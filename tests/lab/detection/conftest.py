@@ -10,7 +10,11 @@ from tests.lab.detection.condition import Condition
 from tests.lab.detection.trial import COMMITS_A_SECOND
 from tests.lab.harness.checks.decision_replay import every_decision_comes_out_the_same
 from tests.lab.harness.clusters.quick import QuickCluster, would_work
+from tests.lab.harness.hosts.monitor import merged
 from tests.lab.harness.lab import Lab, make_synchronous
+
+EVERY_ROUND = {"detection": {"fresh_interval": "1s"}}
+"""Some conditions show only in a new login, and the trials time their diagnosis."""
 
 
 class Pairs:
@@ -64,7 +68,7 @@ class Pairs:
             synchronous=condition.synchronous if condition else False,
             prepare=condition.prepare if condition else None,
             rate=COMMITS_A_SECOND,
-            **(condition.sections if condition else {}),
+            **merged(EVERY_ROUND, condition.sections if condition else {}),
         )
 
     def stop(self) -> None:

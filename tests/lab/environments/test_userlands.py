@@ -48,7 +48,8 @@ def start_daemon(user):
     """Start it with asynchronous replication, so that only the salvage can save the last WAL."""
     file = user.lab.monitor.etc / "config.yaml"
     text = file.read_text().replace("synchronous: managed", "synchronous: unmanaged")
-    file.write_text(f"{text}    rejoin_delay: 0s\n    failover: {{cooldown: 0s}}\n")
+    text = text.replace("    failover: {", "    failover: {cooldown: 0s, ")
+    file.write_text(f"{text}    rejoin_delay: 0s\n")
     user.types("failoverd run >/var/lib/failoverd/log 2>&1 </dev/null &")
     user.lab.add_evidence(lambda: user.types("tail -n 30 /var/lib/failoverd/log").stdout)
     user.lab.add_evidence(lambda: user.types("failoverd status; failoverd check").stdout)

@@ -10,7 +10,6 @@ import pytest
 import yaml
 
 from failoverd.config.load import load
-from failoverd.setup.install.auto_recovery import missing_settings
 from tests.lab.harness import python_tree
 from tests.lab.harness.clusters.lab_cluster import LabCluster
 from tests.lab.harness.hosts.host import UNPRIVILEGED, UNPRIVILEGED_ID, Host
@@ -438,14 +437,14 @@ def test_write_config_merges_overrides_into_defaults(lab):
     lab.monitor.write_config([pg1, pg2], auto_recovery=False, **overrides)
     text = lab.monitor.run(["cat", "/etc/failoverd/config.yaml"], user=UNPRIVILEGED).stdout
     cluster = yaml.safe_load(text)["clusters"]["main"]
-    assert cluster["failover"] == {"cooldown": "1s"}
+    assert (cluster["failover"]["cooldown"], cluster["fencing"]) == ("1s", {"ladder": ["stop"]})
     assert cluster["nodes"] == {
         "pg1": {"host": "192.0.2.11"},
         "pg2": {"host": "192.0.2.12", "priority": 7},
     }
 
 
-def test_write_config_adds_the_settings_of_setup_and_keeps_those_of_the_test(lab):
+def test_write_config_adds_the_dead_man_switch_and_keeps_those_of_the_test(lab):
     servers = [lab.database_host(f"pg{n}", f"192.0.2.1{n}") for n in (1, 2)]
 
     def written(**options):
@@ -457,5 +456,5 @@ def test_write_config_adds_the_settings_of_setup_and_keeps_those_of_the_test(lab
         assert cluster.fencing.ladder[1].command is not None
         return cluster
 
-    assert missing_settings(written()) == {}
-    assert missing_settings(written(dead_man=False)).keys() == {"fencing"}
+    assert written().fencing.dead_man is not None
+    assert written(dead_man=False).fencing.dead_man is None

@@ -16,7 +16,7 @@ from tests.lab.harness.operators.safeguards import postmaster_pid
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
 
-DIRECT, ENTER, YES = "1", "", "y"
+DIRECT, YES = "1", "y"
 SESSION_LIFETIME_S = 5
 RECOVERS_WITHIN_S = 45
 
@@ -30,7 +30,7 @@ def first_cluster(lab, kind=PackagedCluster):
 def set_up(cluster, names, **client_settings):
     cluster.monitor.run(
         ["script", "-qefc", f"failoverd setup {' '.join(names)}", "/dev/null"],
-        input=f"{DIRECT}\n{ENTER}\n{YES}\n",
+        input=f"{DIRECT}\n{YES}\n",
         timeout_s=300,
     )
     cluster.start_clients(**client_settings)

@@ -14,7 +14,7 @@ from tests.support.written import blocks
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(400)]
 
-DIRECT, ENTER, GO_ON = "1", "", "y"
+DIRECT, GO_ON = "1", "y"
 EXPECTED_WARNINGS = {"start_gate", "login_shell"}
 """The checks that are expected to warn.
 
@@ -33,7 +33,7 @@ def test_readme_leads_from_one_server_to_an_explained_failover(lab):
     outputs = {}
     for block in blocks("lab"):
         if block.how == "answers":
-            done = operator.answers(block.text, DIRECT, ENTER, GO_ON)
+            done = operator.answers(block.text, DIRECT, GO_ON)
         else:
             done = operator.types(block.text, operator.host(block.how) if block.how else None)
         outputs[block.text.split()[1]] = done.stdout
@@ -78,6 +78,8 @@ clusters:
       key_file: /etc/failoverd/id_ed25519
       known_hosts: /etc/failoverd/known_hosts
     synchronous: unmanaged
+    fencing: {ladder: [stop]}
+    accept_differences: [warning:start_gate]
 END
 failoverd grants --version 15 --password-file /etc/failoverd/password |
   ssh root@192.0.2.11 su - postgres -c psql

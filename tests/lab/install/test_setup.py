@@ -28,7 +28,7 @@ class FreshUnit(FreshHost, SystemdHost):
 
 
 SETUP = block("install.md", "failoverd setup", __file__)
-DIRECT, ENTER, YES, NO = "1", "", "y", "n"
+DIRECT, YES = "1", "y"
 CONFIG = "/etc/failoverd/config.yaml"
 GATE_FILES = (
     "find /usr/local /opt /etc/systemd/system /var/lib/postgresql"
@@ -61,7 +61,7 @@ def test_setup_leads_to_a_passing_check_and_undo_removes_everything(lab, hosts, 
         operator.types("systemctl stop postgresql@15-main", pg1)
         start = "pg_ctlcluster --skip-systemctl-redirect 15 main start >/dev/null 2>&1 </dev/null"
         assert operator.types(start, pg1).returncode == 0
-    done = operator.answers(SETUP, DIRECT, ENTER, YES)
+    done = operator.answers(SETUP, DIRECT, YES)
     written(lab.directory, "setup.txt", done.stdout)
     assert done.returncode == 0, done.stdout
     assert warnings(done.stdout) == expected, done.stdout
@@ -69,7 +69,7 @@ def test_setup_leads_to_a_passing_check_and_undo_removes_everything(lab, hosts, 
     assert_plans(done.stdout, 10)
     assert "A bare `pg_ctl start` bypasses the gate" in done.stdout
     assert ("/15/main || exit" in done.stdout) is (hosts is FreshHost)
-    assert "dead_man" in operator.types(f"cat {CONFIG}").stdout
+    assert "failover:" not in operator.types(f"cat {CONFIG}").stdout
     keys = pg1.run(["cat", "/var/lib/postgresql/.ssh/authorized_keys"]).stdout
     key = re.match(r'restrict,from="192\.0\.2\.1",command="([^"]+)"', keys)
     assert key, keys
@@ -90,26 +90,26 @@ def test_setup_leads_to_a_passing_check_and_undo_removes_everything(lab, hosts, 
     assert "failoverd" not in (pg1.data / "pg_hba.conf").read_text()
 
 
-def test_existing_installation_gets_gate_and_settings_only_on_request(lab):
+def test_existing_installation_gets_the_gate_and_keeps_its_settings(lab):
     operator = Newcomer(lab, hosts=FreshUnit)
     pg1 = operator.host("pg1")
-    first = operator.answers(f"{SETUP.strip()} --no-start-gate", DIRECT, NO, YES)
+    first = operator.answers(f"{SETUP.strip()} --no-start-gate --no-auto-recovery", DIRECT, YES)
     assert {"start_gate", "not_covered"} <= warnings(first.stdout), first.stdout
+    assert (first.returncode, gate_files(pg1)) == (0, []), first.stdout
     before = operator.types(f"sed -i '1i # ours' {CONFIG}; cat {CONFIG}").stdout
     program = "$(find /usr/local /opt -name failoverd-host)"
     operator.types(f"sed -i 's/^DIGEST=.*/DIGEST=old/' {program}", pg1)
     assert "host_program" in warnings(operator.types("failoverd check").stdout)
 
     upgrade = operator.types("failoverd setup --yes")
-    assert warnings(upgrade.stdout) == {"start_gate", "not_covered", "unit_restart"}, upgrade
+    assert warnings(upgrade.stdout) == {"not_covered", "unit_restart"}, upgrade
     assert operator.types(f"cat {CONFIG}").stdout == before
-    assert gate_files(pg1) == []
+    assert len(gate_files(pg1)) == 3
 
     accepted = operator.types("failoverd setup --yes --auto-recovery")
     assert warnings(accepted.stdout) == {"unit_restart"}, accepted
     after = operator.types(f"cat {CONFIG}").stdout
-    assert after.startswith(before)
-    assert "dead_man" in after
+    assert (after.startswith("# ours"), "ladder" in after) == (True, False)
 
     # An interrupted setup can leave the gate of an earlier release beside a new host program.
     gate = operator.types("find /usr/local /opt -name failoverd-start-gate", pg1).stdout.strip()
@@ -129,7 +129,8 @@ def test_existing_installation_gets_gate_and_settings_only_on_request(lab):
     # A drop-in that ignores the gate's exit status no longer protects anything.
     drop_in = f"/etc/systemd/system/{pg1.service}.service.d/zz-failoverd-start-gate.conf"
     operator.types(f"sed -i 's/Pre=/Pre=-/' {drop_in}; systemctl daemon-reload", pg1)
-    assert "warn  main/pg1: start_gate" in operator.types("failoverd check").stdout
+    operator.types(f"sed -i /accept_differences/d {CONFIG}")
+    assert "FAIL  main/pg1: start_gate" in operator.types("failoverd check").stdout
     undone = operator.types("failoverd setup --undo --yes")
     assert "has changed since setup created it, so it was kept." in undone.stdout
     assert len(gate_files(pg1)) == 2

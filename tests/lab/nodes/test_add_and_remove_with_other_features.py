@@ -86,7 +86,7 @@ def test_added_node_needs_its_own_fence_agent_options_and_is_fenced_with_them(la
     second = lab.keep(bmc.Controller(lab, pg2, "192.0.2.112"))
     # A base backup switches WAL segments, which raises the estimate of what a lost host wrote.
     limits = "    failover: {max_unseen_writes: 1min, max_data_loss: 128MB}\n"
-    operator.sets_up("pg1", options="--no-auto-recovery", more=limits)
+    operator.sets_up("pg1", more=limits)
     operator.runs(
         f"umask 077; cd /etc/failoverd; echo {bmc.PASSWORD} >bmc; chown {UNPRIVILEGED} bmc"
     )

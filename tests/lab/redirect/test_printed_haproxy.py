@@ -60,7 +60,7 @@ def test_printed_configuration_follows_switchovers_and_changes_of_nodes(lab):
     pg1, _, pg3 = lab.servers
     proxy = lab.connected(Host("proxy", "192.0.2.51", lab.directory / "proxy"))
 
-    output = answer(operator, "setup pg1 pg2", BALANCER, YES, YES)
+    output = answer(operator, "setup pg1 pg2", BALANCER, YES)
     assert_plans(output, 16)
     assert "The keeper acknowledges commits on pg1." in output
     assert not re.search("Checked on|: valid|checked by", output)
@@ -107,7 +107,7 @@ def test_replacement_monitor_recognizes_the_balancer(lab):
     operator.runs("failoverd setup pg1 pg2 --yes --applications balancer --keeper")
     operator.runs("systemctl stop failoverd failoverd-keeper")
     operator.runs("find /etc/failoverd /var/lib/failoverd/ -mindepth 1 -delete")
-    output = answer(operator, "setup pg1 pg2", BALANCER, YES, YES)
+    output = answer(operator, "setup pg1 pg2", BALANCER, YES)
     assert "so it is probably 4" in output
     assert operator.status()["mode"] == "automatic"
     assert_plans(output, 16)

@@ -91,7 +91,11 @@ class RecoveryChecks:
             self.fail(f"{d.name} restarts {host.name}, which was stopped deliberately")
         if not effect.as_primary:
             return
-        may_ignore = d.policy.restart_without_standbys or host.start_requested
+        may_ignore = d.policy.restart_without_standbys
+        if may_ignore is None:
+            may_ignore = d.policy.synchronous_managed
+            may_ignore = may_ignore and len(effect.unreachable) <= d.policy.synchronous_count
+        may_ignore = may_ignore or host.start_requested
         may_ignore = may_ignore or host.server.processes or not host.up
         if effect.unreachable and not may_ignore:
             self.fail(f"{d.name} restarts {host.name} without {sorted(effect.unreachable)}")

@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, replace
 
+from failoverd.config.models import Cluster
+from failoverd.config.policy import to_policy
 from failoverd.core.facts.cluster import GateState
 from failoverd.core.facts.values import NodeName, TargetName
 from failoverd.core.leadership import SHORTEST_TTL_S
@@ -145,7 +147,7 @@ DEFAULT_SEEDS = 7_000_000
 
 
 def setup_policy(names: tuple[NodeName, ...]) -> Policy:
-    """Return the policy of `failoverd setup` for `synchronous: unmanaged`, rejoining sooner."""
+    """Return the policy of an asynchronous cluster with lenient limits, rejoining sooner."""
     return Policy(
         nodes={name: NodePolicy(f"10.0.0.{n}") for n, name in enumerate(names, 1)},
         dead_man=DeadManPolicy(5.0),
@@ -162,8 +164,10 @@ def setup_policy(names: tuple[NodeName, ...]) -> Policy:
 
 
 def default_policy(names: tuple[NodeName, ...]) -> Policy:
-    """Return the policy that `failoverd setup` configures by default, rejoining sooner."""
-    return replace(setup_policy(names), synchronous_managed=True, keeper=True)
+    """Return the policy of a configuration with the default settings, rejoining sooner."""
+    nodes = {name: {"host": f"10.0.0.{n}"} for n, name in enumerate(names, 1)}
+    section = {"nodes": nodes, "keeper": {}}
+    return replace(to_policy(Cluster.model_validate(section)), rejoin_delay_s=3.0)
 
 
 def plan_of(seed: int) -> Plan:
@@ -210,7 +214,8 @@ def _with_defaults(plan: Plan, rng: random.Random) -> Plan:
         case "sites":
             sites = ("east", "east", "west")[-len(names) :]
             own_site = rng.choice(("east", "west", "north"))
-            policy = site_policy(sites, own_site, synchronous_managed=True, keeper=True)
+            nodes = site_policy(sites, own_site).nodes
+            policy = replace(default_policy(names), nodes=nodes, own_site=own_site)
             faults = draw_site_faults(rng, plan.faults)
         case "shutdowns":
             faults = draw_shutdowns(rng, plan.faults)

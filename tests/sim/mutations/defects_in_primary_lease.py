@@ -20,7 +20,7 @@ _STARTS = of(
      "A fence command counts although the peers could permit a start after it."),
     ("killed-primary-waits", "_was_stopped_by_switch(down_facts(machine, node)) or _failed_while_daemon_was_away(machine)", "False",
      "A new daemon process does not restart a primary that its switch stopped."),
-    ("killed-restarted-without-the-key", "    if policy.restart_without_standbys and (\n", "    if (\n",
+    ("killed-restarted-without-the-key", "    if may_start_alone and (\n", "    if (\n",
      "A primary that its switch stopped is restarted without its standby, although the configuration forbids that."),
     ("requested-start-refused", " and has_given_up and cause is not DownCause.REQUESTED:", " and has_given_up:",
      "The retry limit refuses a start that someone requested."),

@@ -30,7 +30,7 @@ RECOVERY = of(
         "        return DownCause.CRASHED\n"
         "    # An immediate",
      "A server that was stopped deliberately is restarted."),
-    ("restart-without-the-key", "(policy.restart_without_standbys or requested) and all(", "all(",
+    ("restart-without-the-key", "(may_start_alone or requested) and all(", "all(",
      "A primary is restarted without its standby although the configuration forbids that."),
     ("restart-beside-the-unseen", "    if unseen and (not may_ignore or any(",
         "    if False and (not may_ignore or any(",

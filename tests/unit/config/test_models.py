@@ -18,7 +18,7 @@ from failoverd.config.policy import node_settings, password, to_policy
 from failoverd.config.section import Secret, Section
 from failoverd.config.values import duration, show_duration, size
 from failoverd.core.facts.values import NodeName
-from failoverd.core.policy import DeadManPolicy, Policy
+from failoverd.core.policy import DeadManPolicy
 from failoverd.daemon.connections import nodes_of
 from failoverd.text import typed_size
 from tests.docs.configuration_page import page
@@ -135,12 +135,6 @@ def test_node_overrides_cluster_settings(tmp_path):
     policy = to_policy(cluster)
     assert policy.nodes[NodeName("pg2")].never
     assert policy.nodes[NodeName("pg2")].port == 5433
-
-
-def test_policy_defaults_match_configuration_defaults(tmp_path):
-    policy = to_policy(load(write(tmp_path, SHORT), check_files=False).clusters["main"])
-    # The policies in older journals lack quick_rejoin, and must replay without it.
-    assert policy == Policy(policy.nodes, quick_rejoin=True, synchronous_managed=True)
 
 
 def test_explicit_rejoin_delay_turns_the_quick_rejoin_off(tmp_path):

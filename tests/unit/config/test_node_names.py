@@ -38,7 +38,7 @@ def test_names_that_differ_only_in_case_are_refused(tmp_path):
 
 
 def test_names_with_the_same_slot_are_refused_if_failoverd_creates_slots(tmp_path):
-    load(named(tmp_path, "db.a", "DB-A"), check_files=False)
-    file = named(tmp_path, "db.a", "DB-A", "    replication: {user: replicator}\n")
+    load(named(tmp_path, "db.a", "DB-A", '    replication: {user: ""}\n'), check_files=False)
+    file = named(tmp_path, "db.a", "DB-A")
     (message,) = told(file, check_files=False)
     assert "DB-A: this node would share the replication slot db_a with db.a" in message

@@ -7,6 +7,7 @@ import pytest
 from tests.support.config_errors import told
 from tests.support.config_files import SHORT, write
 
+NO_ROLE = '    replication: {user: ""}\n'
 ROLE = "    replication: {user: copier}\n"
 KEEPER = "    keeper: {}\n"
 STRICT = "    synchronous: strict\n"
@@ -22,8 +23,8 @@ def problems(tmp_path, text):
     ("lines", "fix"),
     [
         (UNMANAGED + ROLE + KEEPER, "write synchronous: strict or managed"),
-        (STRICT + KEEPER, "write replication:"),
-        (KEEPER, "write replication:"),
+        (STRICT + NO_ROLE + KEEPER, "write replication:"),
+        (NO_ROLE + KEEPER, "write replication:"),
         (STRICT + ROLE + KEEPER + "    failover: {salvage: false}\n", "salvage: true"),
         (STRICT + ROLE + KEEPER + ETCD, "does not work with several daemons"),
         (STRICT + ROLE + "    keeper: {max_size: 16MB}\n", "write at least 64MB"),

@@ -35,7 +35,9 @@ def nodes(count=2, **keys):
 def configured(tmp_path):
     def setup(daemon=None, **keys):
         file, own = tmp_path / "config.yaml", {"state_dir": str(tmp_path), **(daemon or {})}
-        cluster = {"nodes": nodes(), **keys}
+        # The hosts of these probes have neither a replication role nor a start gate.
+        bare = {"replication": {"user": ""}, "fencing": {"ladder": ["stop"]}}
+        cluster = {"nodes": nodes(), **bare, **keys}
         file.write_text(yaml.safe_dump({"clusters": {"main": cluster}, "daemon": own}))
         configuration = load(file, check_files=False)
         shared, section = SharedResources.of(configuration), configuration.clusters["main"]

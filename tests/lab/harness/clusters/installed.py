@@ -19,7 +19,7 @@ import yaml
 
 from tests.lab.harness import python_tree
 from tests.lab.harness.clusters.booted import HAS_SYNCHRONOUS_STANDBY, RECOVERY_S, BootedCluster
-from tests.lab.harness.hosts.monitor import CLUSTER, merged
+from tests.lab.harness.hosts.monitor import CLUSTER, LENIENT, merged
 from tests.lab.harness.hosts.powered import DebianServer, PoweredServer
 from tests.lab.harness.hosts.server import DatabaseHost
 from tests.lab.harness.lab import Lab
@@ -84,13 +84,15 @@ class InstalledCluster(BootedCluster):
         """Return a protected cluster with running clients.
 
         `settings` are merged into the cluster's section of the configuration that setup wrote.
-        Replication is asynchronous, unless `defaults` asks for setup's own choice, or `keeper` for
-        the keeper with `synchronous: strict`. `create` starts the servers.
+        Replication is asynchronous with `LENIENT` limits, unless `defaults` asks for setup's own
+        choice, or `keeper` for the keeper with `synchronous: strict`. `create` starts the servers.
         """
         cluster = cls(lab, standbys, kind)
         cluster.has_defaults = defaults
         create(cluster)
         cluster.run_setup(*setup_options, *(["--keeper"] if keeper else []))
+        if not cluster.is_synchronous:
+            settings = merged({"failover": LENIENT}, settings or {})
         if settings:
             cluster.reconfigure(settings)
         cluster.start_clients()

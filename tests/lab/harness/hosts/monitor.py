@@ -15,7 +15,10 @@ from typing import Any, TypeVar
 import yaml
 
 from failoverd.config.models import Cluster
-from failoverd.setup.install.auto_recovery import missing_settings
+from failoverd.config.policy import to_policy
+from failoverd.core.readiness.recovery_checks import WITHOUT_GATE
+from failoverd.core.readiness.recovery_time import unseen_writes_to_allow_s
+from failoverd.setup.install.recovery_option import BY_OPERATOR
 from tests.lab.harness import python_tree
 from tests.lab.harness.hosts.host import UNPRIVILEGED, UNPRIVILEGED_ID, Host
 from tests.lab.harness.hosts.server import (
@@ -48,6 +51,8 @@ FETCH = PROGRAMS / "fetch.py"
 RECORD_PID = 'echo $$ >/run/failoverd/daemon.pid; exec "$@"'
 STILL_ARMING = ("about to", "just now")
 """What the status says before the first attempt to arm the dead-man switch has ended."""
+LENIENT = {"max_data_loss": "128MB", "max_unseen_writes": "10s", "restart_without_standbys": True}
+"""The `failover` keys with which even a busy asynchronous cluster recovers without an operator."""
 
 Found = TypeVar("Found")
 
@@ -206,13 +211,17 @@ class Monitor(Host):
         The servers' own replication is left `unmanaged`, unless `synchronous=None` omits that key.
         `more` maps the names of additional clusters to their servers; they get the same sections.
 
-        The settings for automatic recovery are then added, as `failoverd setup` adds them.
-        `dead_man=False` omits their dead-man switch, and `auto_recovery=False` all of them.
+        The cluster then gets what it needs to recover by itself without synchronous replication
+        and start gates. `dead_man=False` omits the dead-man switch, and `auto_recovery=False`
+        writes the settings of `setup --no-auto-recovery` instead.
         """
         clusters = {}
         for name, nodes in {CLUSTER: servers, **(more or {})}.items():
             section = merged(_cluster(nodes), cluster)
-            clusters[name] = _as_set_up(section, dead_man=dead_man) if auto_recovery else section
+            section["accept_differences"] = [*section.get("accept_differences", ()), WITHOUT_GATE]
+            clusters[name] = (
+                _unattended(section, dead_man=dead_man) if auto_recovery else _attended(section)
+            )
         document = {"clusters": clusters, "daemon": merged(DAEMON_SECTION, daemon or {})}
         self._private(file, yaml.safe_dump(document, sort_keys=False))
         return f"/etc/failoverd/{file}"
@@ -410,14 +419,26 @@ def _cluster(nodes: Iterable[DatabaseHost]) -> dict[str, Any]:
     }
 
 
-def _as_set_up(section: Mapping[str, Any], *, dead_man: bool) -> dict[str, Any]:
-    """Return a cluster's section with the settings that setup would add to it."""
-    additions = dict(missing_settings(Cluster.model_validate(section)))
-    if (fencing := additions.pop("fencing", None)) and dead_man:
-        # The proposal only names the methods that are already written.
-        written = section.get("fencing", {}).get("ladder", [])
-        additions["fencing"] = {"ladder": [*written, *fencing["ladder"][len(written) :]]}
-    return merged(section, additions)
+def _unattended(section: Mapping[str, Any], *, dead_man: bool) -> dict[str, Any]:
+    """Return a cluster's section with `LENIENT` limits, and a switch that needs no start gate."""
+    cluster = Cluster.model_validate(section)
+    failover = {**LENIENT, "max_unseen_writes": f"{unseen_writes_to_allow_s(to_policy(cluster))}s"}
+    if not cluster.failover.max_data_loss:
+        del failover["max_unseen_writes"]
+    ladder = section.get("fencing", {}).get("ladder", ["stop"])
+    candidates = sum(node.priority != "never" for node in cluster.nodes.values())
+    can_arm = "stop" in ladder and (candidates > 1 or len(cluster.nodes) == 1)
+    if dead_man and can_arm and not any("dead_man" in rung for rung in ladder):
+        ladder = [*ladder, {"dead_man": {}}]
+    failover |= section.get("failover", {})
+    return merged({**section, "failover": failover}, {"fencing": {"ladder": ladder}})
+
+
+def _attended(section: Mapping[str, Any]) -> dict[str, Any]:
+    result = dict(section)
+    for (name, key), value in BY_OPERATOR.items():
+        result[name] = {key: value, **result.get(name, {})}
+    return result
 
 
 def merged(below: Mapping[str, Any], above: Mapping[str, Any]) -> dict[str, Any]:

@@ -16,6 +16,7 @@ from failoverd.setup.install.draft import Draft
 from failoverd.setup.install.options import Options
 from failoverd.setup.install.other_tools import read_other
 from failoverd.setup.install.own_host import final_steps
+from failoverd.setup.install.recovery_option import with_recovery_option
 from failoverd.setup.install.safeguards import _health_steps
 from failoverd.setup.planning.plan import cluster_of
 from failoverd.setup.steps.start_gate import StartGate
@@ -87,11 +88,10 @@ def test_responder_waits_while_only_patroni_starts_the_server(tmp_path, capsys):
 )
 def test_mode_is_removed_together_with_other_edits_and_restored_by_undo(tmp_path, section):
     file, text, local = tmp_path / "config.yaml", f"{NODES}    failover: {section}\n", Shell("")
-    for recovers in (False, True):
+    for is_wanted in (None, False):
         file.write_text(text)
-        draft = Draft(
-            file, text, "main", cluster_of(text), exists=True, drops_mode=True, recovers=recovers
-        )
+        draft = Draft(file, text, "main", cluster_of(text), exists=True, drops_mode=True)
+        draft = with_recovery_option(draft, is_wanted=is_wanted)
         edits = final_steps(draft, local, [], starts=False)
         assert {local.run(step.act).status for step in edits} == {0}
         assert cluster_of(file.read_text()).failover.mode is Mode.AUTOMATIC

@@ -20,7 +20,7 @@ def test_plan_is_declined_without_waiting_once_the_input_has_ended(tmp_path, mon
     monkeypatch.setattr("sys.stdin", Terminal(""))
     confirmed = []
     dialogue = Dialogue(Options((), tmp_path), confirmed.append)
-    assert dialogue.ask("Recover automatically?", default=True)
+    assert dialogue.ask("Include them?", default=True)
     with pytest.raises(SetupError, match="Nothing was done"):
         dialogue.confirm("the plan")
     assert confirmed == []

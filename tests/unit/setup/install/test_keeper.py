@@ -15,11 +15,12 @@ from failoverd.setup.editing.config_edit import load_text
 from failoverd.setup.editing.templates import Templates
 from failoverd.setup.execution.installed import Installed
 from failoverd.setup.hosts.shell import SetupError, Shell
-from failoverd.setup.install import keeper, offers
+from failoverd.setup.install import keeper
 from failoverd.setup.install.dialogue import Dialogue
 from failoverd.setup.install.draft import Draft
 from failoverd.setup.install.options import Options
 from failoverd.setup.install.own_host import final_steps
+from failoverd.setup.install.recovery_option import with_recovery_option
 from failoverd.setup.install.replacement import Replacement
 from failoverd.setup.install.run import begin_run
 from failoverd.setup.install.synchronous import with_synchronous
@@ -233,14 +234,14 @@ def test_file_that_cannot_be_edited_does_not_fail_the_setup(decide, capsys):
     assert "Write synchronous: managed and keeper: " in capsys.readouterr().out
 
 
-def test_keeper_and_automatic_recovery_are_both_written_and_undone(decide):
+def test_keeper_and_recovery_option_are_both_written_and_undone(decide):
     draft = decide(keeper=True)
     before, local = draft.file.read_text(), Shell("")
-    edits = final_steps(replace(draft, recovers=True), local, [], starts=False)
-    assert [local.run(step.act).status for step in edits] == [0, 0]
+    edits = final_steps(with_recovery_option(draft, is_wanted=False), local, [], starts=False)
+    assert [local.run(step.act).status for step in edits] == [0]
     cluster = cluster_of(draft.file.read_text())
-    assert (cluster.synchronous, cluster.failover.cooldown_mode) == ("strict", "prefer_restart")
-    assert [local.run(step.take_back).status for step in reversed(edits)] == [0, 0]
+    assert (cluster.synchronous, cluster.failover.cooldown_mode) == ("strict", "strict")
+    assert [local.run(step.take_back).status for step in reversed(edits)] == [0]
     assert draft.file.read_text() == before
 
 
@@ -346,14 +347,6 @@ def test_unusable_standby_or_commit_level_is_named_first(decide, capsys, text, s
     output = capsys.readouterr().out
     assert warning in output
     assert ("WARNING" in output) == ("With the keeper, losing" not in output) == bool(warning)
-
-
-@pytest.mark.parametrize("mode", ["unmanaged", "managed"])
-def test_loss_limits_are_described_only_for_asynchronous_replication(decide, capsys, mode):
-    draft = decide(f"{PAIR}    synchronous: {mode}\n")
-    options = Options((), draft.file, yes=True)
-    offers.should_recover(options, Dialogue(options, print), draft)
-    assert ("can lose its last" in capsys.readouterr().out) == (mode == "unmanaged")
 
 
 def test_keeper_counts_as_acknowledging_only_once_the_primary_shows_it(monkeypatch):

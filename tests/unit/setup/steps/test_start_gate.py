@@ -10,14 +10,9 @@ import pytest
 from click.testing import CliRunner
 
 from failoverd.cli.main import cli
-from failoverd.config.models import Cluster, Postgres
+from failoverd.config.models import Postgres
 from failoverd.setup.hosts.findings import Found, Member, Server
 from failoverd.setup.hosts.shell import Shell
-from failoverd.setup.install.answers import Answers
-from failoverd.setup.install.dialogue import Dialogue
-from failoverd.setup.install.draft import Draft
-from failoverd.setup.install.options import Options
-from failoverd.setup.install.safeguards import _should_gate
 from failoverd.setup.steps.start_gate import StartGate
 
 SERVER = Server("/data", owner="postgres", home="/var/lib/pgsql", unit="postgresql-15")
@@ -102,25 +97,3 @@ def test_undo_opens_the_gate_but_keeps_its_script_while_a_start_script_calls_it(
     assert (tmp_path / "failoverd-start-gate").exists()
     assert not (tmp_path / "state/gate").exists()
     assert run(step.take_back).returncode == 0
-
-
-@pytest.mark.parametrize(
-    ("exists", "has_gate", "options", "expected"),
-    [
-        (False, False, {"yes": True}, True),
-        (False, False, {"start_gate": False}, False),
-        (True, False, {}, True),
-        (True, False, {"yes": True}, False),
-        (True, True, {"yes": True}, True),
-        (True, False, {"yes": True, "start_gate": True}, True),
-        (True, False, {"yes": True, "auto_recovery": True}, True),
-    ],
-)
-def test_yes_alone_does_not_add_the_gate_to_an_existing_installation(
-    tmp_path, exists, has_gate, options, expected
-):
-    draft = Draft(tmp_path, "", "main", Cluster.model_construct(), exists)
-    member = Member("pg1", replace(HOST, has_start_gate=has_gate), SERVER)
-    given = Options((), tmp_path, **options)
-    answers = Answers(has_balancer=given.has_balancer)
-    assert _should_gate(given, Dialogue(given, print), answers, draft, [member]) is expected

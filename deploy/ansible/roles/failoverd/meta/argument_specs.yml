@@ -50,8 +50,7 @@ argument_specs:
         default: false
       failoverd_cluster:
         description:
-          - Keys of C(clusters.NAME), except C(nodes). They are merged over those that
-            C(failoverd setup) would write, and a list replaces a list.
+          - Keys of C(clusters.NAME), except C(nodes). Omitted keys have failoverd's defaults.
           - Unless you set C(synchronous), the installed file keeps that key and C(keeper). A file
             without them gets C(managed), with a keeper if one can run.
         type: dict

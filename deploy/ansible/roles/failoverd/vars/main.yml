@@ -1,19 +1,4 @@
 ---
-# These are the settings that `failoverd setup` writes into a new configuration.
-__failoverd_cluster_defaults:
-  ssh: {user: postgres}
-  replication: {user: failoverd_replication, password_file: /etc/failoverd/replication}
-  detection: {fresh_interval: 10s}
-  failover:
-    max_unseen_writes: 10s
-    max_data_loss: 128MB
-    max_commit_stall: 20s
-    cooldown_mode: prefer_restart
-    restart_without_standbys: true
-  fencing:
-    ladder: [stop, {dead_man: {ttl: 5s}}]
-  rebuild: {automatic: true}
-
 __failoverd_config: /etc/failoverd/config.yaml
 __failoverd_document: "{{ __failoverd_installed.content | default('') | b64decode | from_yaml or {} }}"
 __failoverd_sections: "{{ __failoverd_document.clusters | default({}) }}"
