@@ -9,37 +9,10 @@ from pathlib import Path
 from typing import Any
 
 import asyncssh
-from asyncssh.public_key import CERT_TYPE_HOST, SSHOpenSSHCertificate
 
 from failoverd.durable_file import write_file
 from failoverd.resolver import RESOLVER
 from failoverd.transport.error_outcomes import ssh_outcome
-
-HOST_KEY_ALGORITHMS = "+ssh-rsa,ssh-rsa-cert-v01@openssh.com"
-SIGNATURE_ALGORITHMS = "+ssh-rsa"
-"""asyncssh's defaults, and SHA-1 as the last choice.
-
-The operator's known hosts file decides what is trusted. If an upgrade refused more, it could end
-the fencing of every node at once.
-"""
-
-_validate_strictly = SSHOpenSSHCertificate.validate
-
-
-def _validate_certificate(
-    self: SSHOpenSSHCertificate, cert_type: int, principal: str | None
-) -> None:
-    """Validate a certificate. A host certificate without principals is valid for any host.
-
-    `ssh-keygen -h` makes such a certificate by default, and OpenSSH 9 accepts it. asyncssh has no
-    option for that.
-    """
-    if cert_type == CERT_TYPE_HOST and not self.principals:
-        self.principals = ["*"]
-    _validate_strictly(self, cert_type, principal)
-
-
-SSHOpenSSHCertificate.validate = _validate_certificate  # type: ignore[method-assign]
 
 
 class _KnownHosts(asyncssh.SSHKnownHosts):
@@ -102,9 +75,7 @@ async def read_host_key(host: str, port: int) -> HostKey:
     """Fetch a host's key without verifying it. Raises ValueError with the reason on failure."""
     try:
         async with asyncio.timeout(KEY_WITHIN_S):
-            key = await asyncssh.get_server_host_key(
-                host, port, config=None, server_host_key_algs=HOST_KEY_ALGORITHMS
-            )
+            key = await asyncssh.get_server_host_key(host, port, config=None)
     except (OSError, ValueError, asyncssh.Error) as error:
         raise ValueError(ssh_outcome(error).words) from error
     if key is None:

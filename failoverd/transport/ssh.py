@@ -34,8 +34,6 @@ from failoverd.transport.addresses import require_address
 from failoverd.transport.error_outcomes import Failure, UnknownHostError, ssh_outcome
 from failoverd.transport.host import Host, HostAnswer, Priority
 from failoverd.transport.host_keys import (
-    HOST_KEY_ALGORITHMS,
-    SIGNATURE_ALGORITHMS,
     load_known_hosts,
 )
 from failoverd.transport.host_streams import Exchange, Reader, Writer, read_answer
@@ -551,9 +549,6 @@ class SshHost(Host):
                 agent_path=None,
                 preferred_auth="publickey",
                 encryption_algs=CIPHERS,
-                server_host_key_algs=HOST_KEY_ALGORITHMS,
-                signature_algs=SIGNATURE_ALGORITHMS,
-                ca_signature_algs=SIGNATURE_ALGORITHMS,
                 connect_timeout=ssh.connect_timeout,
                 login_timeout=ssh.connect_timeout,
             )

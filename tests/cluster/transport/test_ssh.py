@@ -373,11 +373,9 @@ def host_with(keys, known_hosts, *, signing=None, key_type="ed25519", config="")
 
 TRUSTED_HOSTS = {
     "certificate": (AUTHORITY, {"signing": "-n 127.0.0.1"}),
-    "certificate-without-principals": (AUTHORITY, {"signing": ""}),
-    "certificate-signed-with-sha1": (AUTHORITY, {"signing": "-n 127.0.0.1 -t ssh-rsa"}),
     "certificate-beside-an-old-key": (f"{AUTHORITY}; {OTHER_KEY}", {"signing": "-n 127.0.0.1"}),
     "key-with-an-expired-certificate": (f"{AUTHORITY}; {OWN_KEY}", {"signing": EXPIRED}),
-    "only-sha1": (OWN_KEY, {"key_type": "rsa -b 2048", "config": "HostKeyAlgorithms ssh-rsa"}),
+    "rsa-key": (OWN_KEY, {"key_type": "rsa -b 2048"}),
 }
 
 
@@ -391,7 +389,8 @@ async def test_host_that_known_hosts_trusts_is_reached(keys, connect, known_host
 
 UNTRUSTED_HOSTS = {
     "expired-certificate": (AUTHORITY, EXPIRED),
-    "expired-certificate-without-principals": (AUTHORITY, "-V -2d:-1d"),
+    "certificate-without-principals": (AUTHORITY, ""),
+    "certificate-signed-with-sha1": (AUTHORITY, "-n 127.0.0.1 -t ssh-rsa"),
     "certificate-of-another-host": (f"{AUTHORITY}; {OTHER_KEY}", "-n 127.0.0.2"),
     "certificate-of-another-authority": (AUTHORITY.replace("ca.pub", "client_key.pub"), ""),
     "key-of-another-type": (OWN_KEY.replace("host_key.pub", "ca.pub"), None),
@@ -421,26 +420,12 @@ async def test_revocation_rejects_a_host_that_is_listed_and_certified(keys, conn
     assert (answer.outcome, answer.code) == (Outcome.MISCONFIGURED, "host_key")
 
 
-async def test_rsa_key_logs_in_to_a_host_that_accepts_only_sha1(keys, connect):
-    async def process(channel):
-        await channel.stdin.read()
-        channel.exit(0)
-
-    key = asyncssh.generate_private_key("ssh-rsa")
-    key.write_private_key(keys.of_client)
-    key.write_public_key(keys.of_client.with_suffix(".pub"))
-    async with await asyncssh.listen(
-        "127.0.0.1",
-        0,
-        server_host_keys=[str(keys.of_host)],
-        authorized_client_keys=str(keys.of_client.with_suffix(".pub")),
-        signature_algs=["ssh-rsa"],
-        process_factory=process,
-    ) as listener:
-        host = connect(keys.address(listener.get_port()))
-        answer = await host.call("reach", REACH, timeout_s=10)
-        await host.close()
-    assert answer.exit_status == 0, answer.run.output
+@needs_sshd
+async def test_host_that_signs_only_with_sha1_is_rejected(keys, connect):
+    only_sha1 = {"key_type": "rsa -b 2048", "config": "HostKeyAlgorithms ssh-rsa"}
+    with host_with(keys, OWN_KEY, **only_sha1) as address:
+        answer = await connect(address).call("reach", REACH, timeout_s=10)
+    assert (answer.outcome, answer.code) == (Outcome.MISCONFIGURED, "host_key")
 
 
 def by_lost_name(names, keys, port, known_key):
