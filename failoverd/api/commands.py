@@ -13,13 +13,14 @@ import os
 import pwd
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from aiohttp import hdrs, web
 
 from failoverd import clock
+from failoverd.api.request_fields import Parser, strict
 from failoverd.api.rolling_restart import parse_flag, parse_program_report, parse_restart
-from failoverd.api.routes import Source, application, cluster_of
+from failoverd.api.routes import ASKED_BY, BadRequestError, Source, application, cluster_of
 from failoverd.api.server import peer_of
 from failoverd.config.daemon_section import Daemon
 from failoverd.config.document import LONGEST, ConfigurationErrors
@@ -38,9 +39,6 @@ from failoverd.observability.documents import (
 )
 from failoverd.text import on_one_line
 
-ASKED_BY = web.RequestKey("asked_by", str)
-"""The caller's name, for requests that did not come through the Unix socket."""
-
 READING = frozenset({hdrs.METH_GET, hdrs.METH_HEAD})
 SCHEME = "Bearer "
 
@@ -53,7 +51,9 @@ def require_token(file: Path) -> Any:
 
     @web.middleware
     async def admit(request: web.Request, handler: Any) -> web.StreamResponse:
-        if request.method not in READING:
+        # An incident's report has more evidence for a caller with the token.
+        is_offered = request.headers.get(hdrs.AUTHORIZATION, "").startswith(SCHEME)
+        if request.method not in READING or (is_offered and "number" in request.match_info):
             await _check_token(request, file)
         response: web.StreamResponse = await handler(request)
         return response
@@ -100,7 +100,7 @@ class DaemonControl(Source, Protocol):
 LONGEST_S = 100 * 365 * 86400.0
 MOST_BYTES = 2**63 - 1
 DAEMON = web.AppKey("daemon", DaemonControl)
-CommandParser = Callable[[str, dict[str, Any]], Command]
+T = TypeVar("T")
 
 
 def control_application(daemon: DaemonControl, *middlewares: Any) -> web.Application:
@@ -134,23 +134,17 @@ def tcp_application(daemon: DaemonControl, settings: Daemon, *limits: Any) -> we
 
 async def _dry_run(request: web.Request) -> web.Response:
     """Return what an operator's command would do, without running it."""
-    cluster = cluster_of(request)
-    try:
-        body = await _body(request)
-        parse = _switchover if body.get("switchover") is True else _failover
-        order = parse(_peer(request), body)
-    except ValueError as error:
-        return _answer(f"bad request: {error}", 400)
+    cluster, order = cluster_of(request), await _parsed(request, strict(_order))
     return web.json_response(await request.app[DAEMON].rehearsal(cluster, order))
+
+
+def _order(by: str, body: dict[str, Any]) -> Order:
+    return _switchover(by, body) if parse_flag(body, "switchover") else _failover(by, body)
 
 
 async def _restart_plan(request: web.Request) -> web.Response:
     """Return the order in which `restart` would restart the nodes. Changes nothing."""
-    cluster = cluster_of(request)
-    try:
-        command = parse_restart(_peer(request), await _body(request))
-    except ValueError as error:
-        return _answer(f"bad request: {error}", 400)
+    cluster, command = cluster_of(request), await _parsed(request, strict(parse_restart))
     return web.json_response(await request.app[DAEMON].restart_plan(cluster, command))
 
 
@@ -181,6 +175,16 @@ async def _compare(request: web.Request) -> web.Response:
         return web.json_response(await request.app[DAEMON].compare(text))
     except ConfigurationErrors as errors:
         return _answer(f"bad request: {errors}", 400)
+
+
+async def _parsed(request: web.Request, parse: Parser[T]) -> T:
+    """Return what the request asks for. Raises the HTTP error 400 if it is invalid."""
+    try:
+        if request.query_string:
+            raise ValueError("a command takes its fields as JSON, and none in the URL")  # noqa: TRY301
+        return parse(_peer(request), await _body(request))
+    except ValueError as error:
+        raise BadRequestError(f"bad request: {error}") from None
 
 
 async def _body(request: web.Request) -> dict[str, Any]:
@@ -252,7 +256,7 @@ def _candidate(body: dict[str, Any]) -> NodeName | None:
 
 def _site(body: dict[str, Any], *, instead_of: str) -> str:
     site = body.get("site")
-    if site is not None and (not isinstance(site, str) or not site or body.get(instead_of)):
+    if site is not None and (body.get(instead_of) or not isinstance(site, str) or not site):
         raise ValueError(f"site: expected the name of a site, and no field {instead_of}")
     return site or ""
 
@@ -304,7 +308,7 @@ def _hold(by: str, body: dict[str, Any]) -> Command:
 
 
 def _adopt(by: str, body: dict[str, Any]) -> Command:
-    return events.OperatorAdopts(by, _node(body), body.get("accept_identity") is True)
+    return events.OperatorAdopts(by, _node(body), parse_flag(body, "accept_identity"))
 
 
 def _relax(by: str, body: dict[str, Any]) -> Command:
@@ -370,7 +374,7 @@ def _node(body: dict[str, Any]) -> NodeName:
     return NodeName(node)
 
 
-COMMANDS: dict[str, CommandParser] = {
+_PARSERS: dict[str, Parser[Command]] = {
     "failover": _failover,
     "pause": _pause,
     "resume": lambda by, _: events.OperatorResume(by),
@@ -391,15 +395,12 @@ COMMANDS: dict[str, CommandParser] = {
     "restart-program": parse_program_report,
     "ack": lambda by, _: events.OperatorAcknowledges(by),
 }
+COMMANDS = {verb: strict(parse) for verb, parse in _PARSERS.items()}
 
 
-def _command_handler(parse: CommandParser) -> Callable[[web.Request], Awaitable[web.Response]]:
+def _command_handler(parse: Parser[Command]) -> Callable[[web.Request], Awaitable[web.Response]]:
     async def handle(request: web.Request) -> web.Response:
-        cluster = cluster_of(request)
-        try:
-            command = parse(_peer(request), await _body(request))
-        except ValueError as error:
-            return _answer(f"bad request: {error}", 400)
+        cluster, command = cluster_of(request), await _parsed(request, parse)
         # Shielded, so that the command still runs if the client stops waiting.
         return _answer(await asyncio.shield(request.app[DAEMON].submit(cluster, command)))
 
@@ -407,7 +408,8 @@ def _command_handler(parse: CommandParser) -> Callable[[web.Request], Awaitable[
 
 
 async def _reload(request: web.Request) -> web.Response:
-    return _answer(await asyncio.shield(request.app[DAEMON].reload(_peer(request))))
+    by = await _parsed(request, strict(lambda by, _: by))
+    return _answer(await asyncio.shield(request.app[DAEMON].reload(by)))
 
 
 def _answer(refused: str | None, status: int = 409) -> web.Response:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
 
@@ -26,6 +27,10 @@ ERROR_HEADERS = ("Allow", "WWW-Authenticate")
 """Headers that an error response must keep. Source: RFC 9110, 15.5."""
 
 T = TypeVar("T")
+
+
+class BadRequestError(Exception):
+    """An invalid request. Its text may quote the request, so it cannot be an HTTP reason phrase."""
 
 
 class Source(Protocol):
@@ -53,6 +58,9 @@ TURN_S = 0.002
 """How long building a large response may hold the event loop before yielding."""
 
 SOURCE = web.AppKey("source", Source)
+
+ASKED_BY = web.RequestKey("asked_by", str)
+"""The name of a caller who has sent the token."""
 
 
 def application(source: Source, *middlewares: Any) -> web.Application:
@@ -85,6 +93,8 @@ async def _errors(request: web.Request, handler: Any) -> web.StreamResponse:
     """Convert HTTP errors to JSON responses."""
     try:
         response: web.StreamResponse = await handler(request)
+    except BadRequestError as error:
+        return web.json_response({"ok": False, "message": str(error)}, status=400)
     except web.HTTPException as error:
         if error.status < 400:
             raise
@@ -117,7 +127,7 @@ async def _index(request: web.Request) -> web.Response:
         configured = ", ".join(source.clusters())
         raise web.HTTPNotFound(reason=f"no such cluster; expected one of {configured}")
     if "incident" in request.query:
-        return _as_page(await _incident_page(source, names[0], request.query["incident"]))
+        return _as_page(await _incident_page(request, names[0]))
     if len(names) == 1:
         incidents = await asyncio.to_thread(source.incidents.listed, names[0])
         if names[0] not in source.clusters():  # A reload has removed it in the meantime.
@@ -129,10 +139,26 @@ async def _index(request: web.Request) -> web.Response:
     return _as_page(page(shown, events))
 
 
-async def _incident_page(source: Source, cluster: str, requested: str) -> str:
-    number = _number(requested)
-    document = await asyncio.to_thread(source.incidents.document, cluster, number)
-    evidence = await asyncio.to_thread(source.incidents.text, cluster, number, "full")
+def _is_public(request: web.Request) -> bool:
+    """Return whether the request came neither through the control socket nor with the token."""
+    connection = request.transport.get_extra_info("socket") if request.transport else None
+    return ASKED_BY not in request and (connection is None or connection.family != socket.AF_UNIX)
+
+
+async def _document(request: web.Request, cluster: str, number: Number) -> dict[str, Any] | None:
+    read = request.app[SOURCE].incidents.document
+    return await asyncio.to_thread(read, cluster, number, is_public=_is_public(request))
+
+
+async def _text(request: web.Request, cluster: str, number: Number, form: str) -> str | None:
+    read = request.app[SOURCE].incidents.text
+    return await asyncio.to_thread(read, cluster, number, form, is_public=_is_public(request))
+
+
+async def _incident_page(request: web.Request, cluster: str) -> str:
+    number = _number(request.query["incident"])
+    document = await _document(request, cluster, number)
+    evidence = await _text(request, cluster, number, "full")
     if document is None or evidence is None:
         raise web.HTTPNotFound(reason=f"there is no incident {number}")
     return incident_page(document, evidence)
@@ -214,15 +240,14 @@ _FORMS = {"markdown": "text/markdown", "svg": "image/svg+xml"}
 
 
 async def _incident(request: web.Request) -> web.Response:
-    incidents, cluster = request.app[SOURCE].incidents, cluster_of(request)
-    number = _number(request.match_info["number"])
+    cluster, number = cluster_of(request), _number(request.match_info["number"])
     form = request.query.get("format", "json")
     if form in _FORMS:
         requested = "full" if form == "markdown" and "full" in request.query else form
-        text = await asyncio.to_thread(incidents.text, cluster, number, requested)
+        text = await _text(request, cluster, number, requested)
         if text is not None:
             return web.Response(text=text, content_type=_FORMS[form])
-    return _json_or_404(number, await asyncio.to_thread(incidents.document, cluster, number))
+    return _json_or_404(number, await _document(request, cluster, number))
 
 
 async def _explanation(request: web.Request) -> web.Response:

@@ -544,10 +544,10 @@ async def own_command(rung: OwnCommand, effect: Fence, attempt: Attempt) -> Fenc
     began, environment = monotonic(), variables(effect, attempt.context, attempt.node)
     finished = await run_program(rung.argv, timeout_s=rung.timeout, environment=environment)
     output, duration_s = finished.output, monotonic() - began
-    run = CommandRun(name, " ".join(rung.argv), output, duration_s, finished.exit_status)
+    run = CommandRun(name, rung.argv[0], output, duration_s, finished.exit_status)
     attempt.runs.done.append(run)
     if finished.exit_status != 0:
-        raise NoProof(f"the command {rung.argv[0]} {finished.ending}: {output or 'no output'}")
+        raise NoProof(f"the command {rung.argv[0]} {finished.failure}")
     evidence = await sign_of_life(attempt, off=False)
     if evidence is not None:
         raise NoProof(f"the command {rung.argv[0]} succeeded, but {evidence}")

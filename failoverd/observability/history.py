@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
+from dataclasses import replace
 from typing import Any
 
+from failoverd.core.facts.evidence import CommandRun
 from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
 from failoverd.core.reporting.step_report import StepReport
 from failoverd.core.state.machine import Machine
@@ -27,6 +29,11 @@ from failoverd.observability.incident_summary import FALSE_ALARM, summary
 from failoverd.observability.incident_text import WELL
 
 KEPT_REPORTS = 200
+
+
+def _hidden(run: CommandRun) -> CommandRun:
+    program = run.command.strip().partition(" ")[0]
+    return replace(run, command=program, output="(hidden; see `failoverd report --full`)")
 
 
 class IncidentReader:
@@ -64,16 +71,27 @@ class IncidentReader:
         # The listed time has whole seconds. Within one, the later decision is the newer incident.
         return sorted(incidents, key=lambda i: (i["suspected"][:19], i["began"]), reverse=True)
 
-    def document(self, cluster: str, number: Number) -> dict[str, Any] | None:
+    def _shown(self, cluster: str, number: Number, *, is_public: bool) -> TimedEntries:
+        """Return an incident's records. A public report lacks what the commands took or printed."""
         records = self.records_of(cluster, number)
+        if not is_public:
+            return records
+        return tuple((at, replace(e, runs=tuple(map(_hidden, e.runs)))) for at, e in records)
+
+    def document(
+        self, cluster: str, number: Number, *, is_public: bool = False
+    ) -> dict[str, Any] | None:
+        records = self._shown(cluster, number, is_public=is_public)
         return report.document(cluster, number, records) if records else None
 
-    def text(self, cluster: str, number: Number, form: str) -> str | None:
+    def text(
+        self, cluster: str, number: Number, form: str, *, is_public: bool = False
+    ) -> str | None:
         """Return an incident's report in the requested format.
 
         The formats are `markdown`, `full` (Markdown with all the evidence) and `svg`.
         """
-        records = self.records_of(cluster, number)
+        records = self._shown(cluster, number, is_public=is_public)
         if not records:
             return None
         if form == "svg":

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import signal
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -48,6 +49,12 @@ class FinishedProgram:
         status = self.exit_status
         return "did not finish" if status is None else f"exited with status {status}"
 
+    @property
+    def failure(self) -> str:
+        """How the program ended, with only its last line, because the status is public."""
+        last_line = self.output.rpartition("\n")[2]
+        return f"{self.ending}: {last_line or 'no output'}"
+
 
 async def run_program(
     argv: Sequence[str],
@@ -59,8 +66,8 @@ async def run_program(
 ) -> FinishedProgram:
     """Run a program that the operator has configured, and return its result.
 
-    The strings listed in `hidden` are secrets and are masked in the output. A timeout or a failure
-    to start is reported as the output rather than raised.
+    The strings listed in `hidden` are secrets, and any argument may be one, so both are masked in
+    the output. A timeout or a failure to start is reported as the output rather than raised.
     """
     variables = {**ENVIRONMENT, **(environment or {})}
     try:
@@ -76,10 +83,15 @@ async def run_program(
         return FinishedProgram(None, f"timed out after {timeout_s:g} s and was killed")
     except (OSError, ValueError) as error:
         return FinishedProgram(None, f"the program could not be run: {error}")
-    for secret in hidden:
+    for secret in sorted([*hidden, *map(_value_of, argv[1:])], key=len, reverse=True):
         if len(secret) >= SHORTEST_SECRET:
             output = output.replace(secret, "***")
     return FinishedProgram(process.returncode, shortened(visible(output).strip(), OUTPUT_LIMIT))
+
+
+def _value_of(argument: str) -> str:
+    """Return an argument without the name of its option, as in `--key=VALUE` or `-kVALUE`."""
+    return re.sub(r"^(--[\w-]*=?|-\w|\w+=)", "", argument)
 
 
 @contextlib.asynccontextmanager

@@ -76,7 +76,7 @@ class Journaling:
     def listed(self, cluster):
         return []
 
-    def document(self, cluster, epoch):
+    def document(self, cluster, epoch, *_form, **_options):
         assert epoch < 2**63
         return {} if epoch == 1 else None
 
@@ -145,6 +145,30 @@ def test_command_is_encodable_or_rejected_as_bad_request(control, verb, body):
             assert type(command.accept_loss_bytes) is not bool
         if isinstance(command, OperatorPause) and "for_s" in body:
             assert body["for_s"] is None or command.until is not None
+
+
+@pytest.mark.parametrize(
+    ("verb", "body"),
+    [
+        ("switchover", {"dry_run": True}),
+        ("pause", {"for": 2}),
+        ("rebuild", {"node": "pg2", "inPlace": False}),
+        ("rehearsal", {"lose_slots": True}),
+        ("ack", {"a\r\nb": None}),
+        ("switchover?dry_run=true", {}),
+    ],
+)
+def test_field_that_a_command_would_ignore_is_refused(control, verb, body):
+    path, target = control
+    before = len(target.taken)
+    status, reply = post(path, verb, json.dumps(body).encode())
+    assert (status, len(target.taken)) == (400, before)
+    assert "field" in reply["message"]
+
+
+def test_reload_is_no_dry_run_either(control):
+    request = b'POST /api/v1/reload HTTP/1.0\r\nContent-Length: 13\r\n\r\n{"dry_run":1}'
+    assert parse_response(exchange(control[0], request))[0] == 400
 
 
 @BOUNDED

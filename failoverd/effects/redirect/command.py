@@ -49,14 +49,13 @@ class CommandTarget(RedirectTarget):
             return None
         began = attempt.context.monotonic()
         finished = await self._run(attempt, "check", primary, 0, 0)
-        output = finished.output or "no output"
         match finished.exit_status:
             case 0:
-                return attempt.seen(began, frozenset({primary}), output)
+                return attempt.seen(began, frozenset({primary}), "its check succeeded")
             case 1:  # it points elsewhere; any other status means unknown
-                return attempt.seen(began, frozenset(), output)
+                return attempt.seen(began, frozenset(), f"check {finished.failure}")
             case _:
-                raise RedirectFailed(f"check {finished.ending}: {output}")
+                raise RedirectFailed(f"check {finished.failure}")
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
         """Run the `redirect` action of the operator's program.
@@ -66,10 +65,9 @@ class CommandTarget(RedirectTarget):
         finished = await self._run(
             attempt, "redirect", effect.primary, effect.epoch, effect.attempt
         )
-        output = finished.output or "no output"
         if finished.exit_status != 0:
-            raise RedirectFailed(f"{self.config.argv[0]} {finished.ending}: {output}")
-        return f"{self.config.argv[0]} succeeded: {output}"
+            raise RedirectFailed(f"{self.config.argv[0]} {finished.failure}")
+        return f"{self.config.argv[0]} succeeded"
 
     async def _run(
         self, call: RedirectAttempt, action: str, primary: NodeName, epoch: int, attempt: int
@@ -87,7 +85,5 @@ class CommandTarget(RedirectTarget):
             stdin=json.dumps(inputs).encode() + b"\n",
             environment=environment,
         )
-        call.note(
-            f"{' '.join(self.config.argv)} ({action})", finished.output, began, finished.exit_status
-        )
+        call.note(f"{self.config.argv[0]} ({action})", finished.output, began, finished.exit_status)
         return finished

@@ -228,7 +228,7 @@ def test_fence_command_gets_documented_environment_and_proves_fence(lab):
     ]  # fmt: skip
     report = lab.monitor.failoverd("report", "--full").stdout
     assert "pg1 is off according to /etc/failoverd/off" in report
-    assert "/etc/failoverd/off pdu7" in report
+    assert "pdu7" not in report  # An argument may be a secret.
     assert "its socket is off" in report
     lab.heal()
     cluster.wait_until(

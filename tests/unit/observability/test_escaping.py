@@ -124,10 +124,10 @@ class Source:
     def listed(self, cluster):
         return [report.line("main", 1, self.told)]
 
-    def document(self, cluster, number):
+    def document(self, cluster, number, **_):
         return report.document("main", 1, self.told)
 
-    def text(self, cluster, number, form):
+    def text(self, cluster, number, form, **_):
         return (report.svg if form == "svg" else report.markdown)("main", 1, self.told)
 
     def explained(self, *_):

@@ -59,3 +59,11 @@ async def test_program_that_cannot_start_reports_reason():
     assert "No such file" in result.output
     result = await run_program((sys.executable, "a\0b"), timeout_s=5)
     assert result.exit_status is None
+
+
+@pytest.mark.parametrize("argument", ["s3cret", "--password=s3cret", "-ps3cret", "KEY=s3cret"])
+async def test_arguments_are_masked_in_the_output(argument):
+    script = 'echo "$1"; echo s3cret was refused; exit 1'
+    result = await run_program(("sh", "-c", script, "sh", argument), timeout_s=20)
+    assert "s3cret" not in result.output
+    assert result.failure == "exited with status 1: *** was refused"

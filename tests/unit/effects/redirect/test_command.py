@@ -17,7 +17,9 @@ async def test_command_receives_context_in_environment_and_as_json(tmp_path):
     text = f'env >{tmp_path}/env; cat >{tmp_path}/json; echo "moved with $1"'
     result = await led(own(tmp_path, text))
     assert isinstance(result, Redirected)
-    assert result.evidence.sentence.endswith("succeeded: moved with word")
+    assert result.evidence.sentence.endswith("succeeded")
+    assert [run.output for run in result.evidence.runs] == ["moved with ***"]
+    assert "word" not in repr(result.evidence)
     environment = dict(line.split("=", 1) for line in (tmp_path / "env").read_text().splitlines())
     assert environment["FAILOVERD_PRIMARY"] == "pg2"
     assert environment["FAILOVERD_ACTION"] == "redirect"
