@@ -209,6 +209,11 @@ def _host_failure(attempt: Attempt, effect: Rejoin, status: HostAnswer) -> NotDo
         "no_room": f"Delete its old data before the copy: {rebuild} --in-place",
         "unusable": f"If its data is lost: {rebuild}",
     }.get(status.field("cause"), "")
+    if status.field("cause") == "no_room" and effect.copied and effect.compares_data:
+        advice = (
+            "The copy is made to keep the rows of lost commits. To keep only their WAL instead:"
+            f" failoverd rejoin {shell_word(effect.node)}"
+        )
     damaged = None
     if path := status.field("damaged"):
         damaged = DamagedFile(NodeName(status.field("copied_from") or effect.primary), path)
@@ -273,7 +278,7 @@ async def _start_on_host(
             f" {failure_text(ready)}"
         )
         return Rejoining(False, attempt.evidence(sentence))
-    if effect.compares_data and not (effect.begun or effect.copied):
+    if effect.compares_data and not effect.begun:
         await _keep_only_copy(attempt, effect)
     source = primary if request is None or request.source is None else attempt.at(request.source)
     if source.name not in context.nodes:

@@ -152,15 +152,14 @@ def _split_brain_steps(records: TimedEntries) -> Iterator[str]:
         if rejoin_of(divergence.node, records):
             yield (
                 f"The transactions that only {divergence.node} had are no longer in its"
-                " data directory. To inspect them, run pg_waldump on the WAL that was kept"
-                " (docs/repairs.md)."
+                " data directory. Inspect them in the old directory or the WAL that its rejoin has"
+                " kept (docs/repairs.md)."
             )
         else:
             yield (
-                f"Before {divergence.node} is rebuilt, inspect the transactions that only it has"
-                " and reapply those you need, because pg_rewind and pg_basebackup discard them. To"
-                " inspect them, start the node read-only next to the primary, or read its WAL with"
-                " pg_waldump as shown below (docs/repairs.md)."
+                f"Inspect the transactions that only {divergence.node} has, and reapply those you"
+                " need. To do that, start its data read-only, or read its WAL with pg_waldump as"
+                " shown below (docs/repairs.md)."
             )
 
 

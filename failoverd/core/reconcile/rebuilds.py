@@ -123,6 +123,7 @@ def _after_failure(
         detail=job.detail,
         is_stranded=job.is_stranded,
         was_replaced=job.was_replaced,
+        keeps_data=bool(job.keeps_data) if job.rebuild is None else None,
     )
     if failure.reason == results.ONLY_COPY:
         return machine.with_job(node, replace(left_out, failures=TRIES))

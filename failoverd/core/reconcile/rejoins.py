@@ -23,6 +23,7 @@ from failoverd.core.facts.values import NodeName, Now, Timeline, in_seconds
 from failoverd.core.failover.sync_setting import is_strict
 from failoverd.core.policy import Policy, RejoinChoice
 from failoverd.core.reconcile.foreign_commits import may_hold_unaccounted_commits
+from failoverd.core.reconcile.split_brain import measure_divergence_effects
 from failoverd.core.state import effects
 from failoverd.core.state.jobs import TRIES, Job, NodeJob, earlier_job
 from failoverd.core.state.machine import Machine, is_calm
@@ -30,6 +31,9 @@ from failoverd.core.state.states import Blocked, Suspect
 
 SLOW_RETRY_S = 600.0
 """The longest wait between the later attempts, unless the quick ones were further apart."""
+
+MEASURE_S = 60.0
+"""How long a rejoin waits for the count of the node's commits, which decides its method."""
 
 LEFT_OUT = frozenset({Job.QUARANTINED, Job.DIVERGED, Job.SUPERSEDED})
 """The statuses of a node that is out of the cluster and can rejoin it as a standby."""
@@ -103,10 +107,12 @@ def rejoin_effects(machine: Machine, policy: Policy) -> Iterator[effects.Rejoin]
             and primary is not None
             and not (machine.other_writers or _rebuild_must_wait(machine, node, policy))
         ):
-            copied = job.rebuild is not None or job.is_stranded or needs_full_copy(machine, node)
+            must_copy = job.rebuild is not None or job.is_stranded or needs_full_copy(machine, node)
+            copied = must_copy or bool(job.keeps_data)
             yield effects.Rejoin(
-                node, primary, machine.epoch, job.begun, job.attempt, copied, job.rebuild,
-                job.compares_data, job.failed_comparisons, _is_only_behind(machine, node),
+                node, primary, machine.epoch, job.begun, job.attempt, copied,
+                job.rebuild, job.compares_data and not must_copy, job.failed_comparisons,
+                _is_only_behind(machine, node),
             )  # fmt: skip
 
 
@@ -155,8 +161,10 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
             message = f"{node} was started as a primary while it was rejoining"
             fenced = NodeJob(Job.QUARANTINED, job.epoch, detail=message)
             machine = machine.with_job(node, after_failed_rejoin(fenced, job.failures + 1))
-        elif writes and (job.timeline or job.was_shut_down) and machine.kept_out(node):
-            job_after_writes = replace(job, timeline=Timeline(0), was_shut_down=False)
+        elif writes and _is_cleared(job) and machine.kept_out(node):
+            job_after_writes = replace(
+                job, timeline=Timeline(0), was_shut_down=False, keeps_data=None
+            )
             machine = machine.with_job(node, job_after_writes)
     if not machine.jobs or not is_calm(machine):
         return machine
@@ -170,18 +178,24 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
             continue  # The power-off could also leave its data half rewound.
         if job.is_stranded and report.server is not None and report.server.is_replaying:
             continue  # Its archive may have become available again.
-        at = in_seconds(now, _delay_s(job.failures, policy))
+        least_s = MEASURE_S if _is_measuring(machine, node) and not job.failures else 0.0
+        at = in_seconds(now, max(least_s, _delay_s(job.failures, policy)))
         is_due = job.rejoin_at is not None and job.rejoin_at <= now.monotonic
         if is_due or _rejoins_at_boot(job, machine) or _may_skip_delay(machine, node, policy):
             is_old_primary = job.job is not Job.DIVERGED
             next_job = NodeJob(
                 Job.REJOINING, machine.epoch, failures=job.failures, compares_data=is_old_primary,
-                is_stranded=job.is_stranded,
+                is_stranded=job.is_stranded, keeps_data=has_rows_to_keep(machine, node),
             )  # fmt: skip
             machine = machine.with_job(node, next_job)
         elif job.rejoin_at is None or at < job.rejoin_at:  # A reload may have lowered the delay.
             machine = machine.with_job(node, replace(job, rejoin_at=at))
     return machine
+
+
+def _is_cleared(job: NodeJob) -> bool:
+    """Return whether the job records that its node has no commit worth keeping."""
+    return bool(job.timeline) or job.was_shut_down or job.keeps_data is False
 
 
 def _delay_s(failures: int, policy: Policy) -> float:
@@ -221,17 +235,41 @@ def _may_skip_delay(machine: Machine, node: NodeName, policy: Policy) -> bool:
     return has_no_commit and is_kept_down and not is_disk_needed
 
 
+def has_rows_to_keep(machine: Machine, node: NodeName) -> bool:
+    """Return whether only this old primary may have commits that a client saw succeed (rule 24k).
+
+    A rewind would keep their WAL, but no row that can be queried.
+    """
+    job = machine.jobs[node]
+    if job.keeps_data is not None:
+        return job.keeps_data  # A failed attempt has changed the evidence.
+    if job.job is Job.DIVERGED or job.was_shut_down:
+        return False
+    divergence = machine.divergence_of(node, machine.memory.primary)
+    if divergence is not None and divergence.commits:
+        return not _were_unacknowledged(machine, divergence)
+    if divergence is not None and divergence.is_final:
+        return False
+    is_uncounted = node in machine.divergences or _is_measuring(machine, node)
+    return is_uncounted and not (job.job is Job.QUARANTINED and job.timeline)
+
+
+def _is_measuring(machine: Machine, node: NodeName) -> bool:
+    return any(effect.node == node for effect in measure_divergence_effects(machine))
+
+
 def _were_unacknowledged(machine: Machine, divergence: Divergence) -> bool:
     """Return whether an old primary's diverged commits were all still waiting for a receiver.
 
     The failover's proof covers only the run that it ended, and a later run as a primary begins with
     a checkpoint. A session waits for one commit at a time, so any further commits did not wait.
     """
-    facts = machine.view.report(divergence.node).host.facts
+    job, facts = machine.jobs[divergence.node], machine.view.report(divergence.node).host.facts
     checkpoint = None if facts is None else facts.checkpoint_lsn
     sessions = dict(machine.memory.required).get("max_connections", divergence.commits)
     return (
-        machine.jobs[divergence.node].timeline == divergence.timeline
+        job.job is Job.QUARANTINED
+        and job.timeline == divergence.timeline
         and checkpoint is not None
         and checkpoint < divergence.fork
         and divergence.commits <= sessions

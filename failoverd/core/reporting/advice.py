@@ -23,7 +23,7 @@ from failoverd.core.failover.preview import FailoverPreview
 from failoverd.core.failover.stalled_primary import time_to_failover_s, was_repeated
 from failoverd.core.policy import Choice, Policy, RejoinChoice
 from failoverd.core.reconcile.crash_restarts import is_restarting_primary
-from failoverd.core.reconcile.rejoins import LEFT_OUT, rejoins_by_itself
+from failoverd.core.reconcile.rejoins import LEFT_OUT, has_rows_to_keep, rejoins_by_itself
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Suspect
@@ -125,7 +125,11 @@ def why_node_is_out(machine: Machine, node: NodeName, policy: Policy) -> str:
     is_left_out = job is not None and job.job in LEFT_OUT and not job.failures
     if not (commits and is_left_out) or machine.memory.may_have_lost_commits(node):
         return "\n".join(lines)
-    if node in machine.memory.maintenance and policy.rejoin is RejoinChoice.AUTO:
+    if has_rows_to_keep(machine, node):
+        lines.append(
+            f"{commits.sentence}. A full copy keeps them for inspection (docs/repairs.md)."
+        )
+    elif node in machine.memory.maintenance and policy.rejoin is RejoinChoice.AUTO:
         lines.append(f"{commits.sentence}. It is rewound when its maintenance ends.")
     elif rejoins_by_itself(machine, node, policy):
         lines.append(

@@ -25,6 +25,7 @@ from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.rejoins import (
     LEFT_OUT,
+    has_rows_to_keep,
     is_held_back,
     rejoins_by_itself,
 )
@@ -308,7 +309,12 @@ def _for_left_out(plan: StepPlan, node: NodeName, job: NodeJob) -> StepPlan | st
         return f"failoverd will rejoin {node} as a standby."
     risk = "" if job.is_stranded else _SETS_ASIDE.format(node)
     once = "Once the cause is fixed, make" if job.failures else "Make"
-    command = (events.OperatorRebuilds if job.is_stranded else events.OperatorRejoins)("", node)
+    # After a failure, the disk may have no room for a copy.
+    has_rows = node in machine.divergences and has_rows_to_keep(machine, node)
+    if has_rows and job.failures:
+        risk = f"This can discard the rows that only {node} has, and keep only their WAL."
+    is_copied = job.is_stranded or (has_rows and not job.failures)
+    command = (events.OperatorRebuilds if is_copied else events.OperatorRejoins)("", node)
     detail = "failoverd also tries again by itself." if is_automatic else ""
     return _offered(plan, f"{once} {node} a standby again.", command, risk, detail)
 

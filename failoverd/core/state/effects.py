@@ -298,7 +298,8 @@ class Rejoin:
     copied: bool = False
     """Whether to replace the node's data with a full copy instead of running pg_rewind.
 
-    That is needed if an operator asked for it, or if pg_rewind cannot find where the WAL diverged.
+    That is needed if an operator asked for it, if pg_rewind cannot find where the WAL diverged, or
+    to keep the rows of lost commits.
     """
     rebuild: RebuildRequest | None = stored(None, added=True)
     compares_data: bool = stored(False, added=True)

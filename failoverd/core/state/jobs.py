@@ -201,6 +201,8 @@ class NodeJob:
     progress: CopyProgress | None = stored(None, added=True)
     compares_data: bool = stored(False, added=True)
     """Whether this rejoin is given up if the primary has lost data that the node still has."""
+    keeps_data: bool | None = stored(None, added=True)
+    """Whether a rejoin makes a full copy to keep the rows of lost commits, or None if undecided."""
     failed_comparisons: int = stored(0, added=True)
     """How often this rejoin has tried in vain to compare the node's data with the primary's."""
     is_stranded: bool = stored(False, added=True)

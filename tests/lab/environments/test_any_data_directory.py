@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.lab.harness.clusters.with_rejoin import planned, wait_until_all_stream
+from tests.lab.harness.clusters.with_rejoin import (
+    planned,
+    rewind_old_primary,
+)
 from tests.lab.harness.hosts import monitor, server
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
@@ -21,11 +24,10 @@ def odd_data_dir(monkeypatch):
 
 
 def test_diverged_primary_is_rewound_in_oddly_named_directory(lab, odd_data_dir):
-    cluster = planned(lab, failover={"salvage": False})
+    cluster = planned(lab, rejoin="manual", failover={"salvage": False})
     cluster.lab.part(cluster.pg1, cluster.pg2)
     cluster.pg1.sql("create table never_seen as select generate_series(1, 1000) n")
     cluster.pg1.kill9_postmaster()
     cluster.lab.heal()
     cluster.wait_until_failed_over()
-    wait_until_all_stream(cluster, 60)
-    assert "it was rewound" in cluster.daemon.log_text
+    rewind_old_primary(cluster, 60)

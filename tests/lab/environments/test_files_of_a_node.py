@@ -4,7 +4,11 @@ import subprocess
 
 import pytest
 
-from tests.lab.harness.clusters.with_rejoin import REPLICATION, planned, wait_until_all_stream
+from tests.lab.harness.clusters.with_rejoin import (
+    REPLICATION,
+    planned,
+    rewind_old_primary,
+)
 from tests.lab.harness.hosts.server import DATA_DIR
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
@@ -30,14 +34,15 @@ def rewound(lab, script, **sections):
         host.pg_ctl_stop()
         host.start()
     servers[1].wait_until_streaming()
-    cluster = planned(lab, servers=servers, failover={"salvage": False}, **sections)
+    cluster = planned(
+        lab, servers=servers, rejoin="manual", failover={"salvage": False}, **sections
+    )
     lab.part(cluster.pg1, cluster.pg2)
     cluster.pg1.sql("create table never_seen as select generate_series(1, 1000) n")
     cluster.pg1.kill9_postmaster()
     lab.heal()
     cluster.wait_until_failed_over()
-    wait_until_all_stream(cluster, 90)
-    assert "it was rewound" in cluster.daemon.log_text
+    rewind_old_primary(cluster, 90)
     return cluster.pg1
 
 

@@ -12,7 +12,12 @@ from tests.lab.harness.clusters.keeper import (
     kept,
 )
 from tests.lab.harness.clusters.quick import QuickCluster, wait_until_it_would_work
-from tests.lab.harness.clusters.with_rejoin import REPLICATION, planned, wait_until_all_stream
+from tests.lab.harness.clusters.with_rejoin import (
+    REPLICATION,
+    planned,
+    rewind_old_primary,
+    wait_until_all_stream,
+)
 from tests.lab.harness.faults.standby_lag import fill, hold_back, switch_point, true_end
 from tests.lab.harness.hosts.majors import MAJORS, OF_THE_LAB, host_of
 from tests.lab.harness.hosts.server import REPLICATION_PASSWORD, DatabaseHost
@@ -87,14 +92,15 @@ def test_crash_with_lagging_standbys_loses_nothing(lab, major):
 
 @pytest.mark.parametrize("major", [major for major in MAJORS if major != OF_THE_LAB])
 def test_diverged_primary_is_rewound(lab, major):
-    cluster = planned(lab, servers=trio_of(lab, major)[:2], failover={"salvage": False})
+    cluster = planned(
+        lab, servers=trio_of(lab, major)[:2], rejoin="manual", failover={"salvage": False}
+    )
     hold_back(cluster.pg1, *lab.servers[1:])
     cluster.pg1.sql("create table never_seen as select generate_series(1, 1000) n")
     cluster.pg1.kill9_all()
     cluster.wait_until(lambda: cluster.status()["primary"] != "pg1", 60, "a standby is promoted")
-    wait_until_all_stream(cluster, 180)
+    rewind_old_primary(cluster, 180)
     assert "pg1 is a standby" in cluster.daemon.log_text
-    assert "it was rewound" in cluster.daemon.log_text
     assert cluster.pg1.sql("select to_regclass('never_seen') is null") == "t"
 
 

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import pytest
 
-from tests.lab.harness.clusters.with_rejoin import planned, wait_until_all_stream
+from tests.lab.harness.clusters.with_rejoin import (
+    planned,
+    rewind_old_primary,
+)
 from tests.lab.harness.hosts.server import DATA_DIR, HOME
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 
 
 def test_root_owned_configuration_file_does_not_prevent_rewind(lab):
-    cluster = planned(lab, failover={"salvage": False}, rate=50)
+    cluster = planned(lab, rejoin="manual", failover={"salvage": False}, rate=50)
     for host in (cluster.pg1, cluster.pg2):
         host.run(["mkdir", f"{HOME}/more"], user="postgres")
     cluster.pg1.sql(f"create tablespace more location '{HOME}/more'")
@@ -26,6 +29,5 @@ def test_root_owned_configuration_file_does_not_prevent_rewind(lab):
     cluster.pg1.kill9_postmaster()
     lab.heal()
     cluster.wait_until_failed_over()
-    wait_until_all_stream(cluster, 120)
+    rewind_old_primary(cluster, 120)
     assert "failed partway through" not in cluster.daemon.log_text
-    assert "it was rewound" in cluster.daemon.log_text

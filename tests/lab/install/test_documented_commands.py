@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster, would_work
-from tests.lab.harness.clusters.with_rejoin import REPLICATION, wait_until_all_stream
+from tests.lab.harness.clusters.with_rejoin import REPLICATION, planned, wait_until_all_stream
 from tests.lab.harness.hosts.server import DATA_DIR, REPLICATION_PASSWORD, REPLICATION_ROLE
 from tests.lab.harness.hosts.service_monitor import ServiceMonitor
 from tests.lab.harness.machine import BIN_DIR
@@ -90,3 +92,23 @@ def test_documented_commands_inspect_and_rewind_old_primary(lab):
     assert cluster.pg1.in_recovery
     cluster.wait_until(lambda: would_work(lab), 30, "a failover back would work")
     cluster.assert_nothing_lost(cluster.pg2, enough=100)
+
+
+@pytest.mark.campaign
+def test_lost_commits_can_be_queried_after_the_automatic_rejoin(lab):
+    cluster = planned(lab, rate=20, failover={"salvage": False})
+    lab.part(cluster.pg1, cluster.pg2)
+    cluster.pg1.sql("create table never_seen as select generate_series(1, 1000) n")
+    cluster.pg1.kill9_postmaster()
+    lab.heal()
+    cluster.wait_until_failed_over()
+    wait_until_all_stream(cluster)
+    report = lab.monitor.failoverd("report", "--full").stdout
+    kept = re.search(r"Its old data directory is kept in (\S+);", report)[1]
+
+    query = {"SELECT ... FROM ... WHERE ...": "SELECT count(*) FROM never_seen"}
+    commands = block("repairs.md", "restore_command", __file__, **query)
+    path = f"{BIN_DIR}:/usr/bin:/bin"
+    assert " 1000" in paste(cluster.pg1, commands, user="postgres", PGDATA=kept, PATH=path)
+    assert cluster.pg1.sql("select to_regclass('never_seen') is null") == "t"
+    wait_until_all_stream(cluster)

@@ -194,7 +194,7 @@ def test_old_primary_is_quick_after_a_power_loss_unless_it_has_commits_to_inspec
     pg2.sql("create table only_here ()")
     cluster.wait_until(lambda: cluster.status()["primary"] == "pg1", RECOVERY_S, "pg1 takes over")
     cluster.heal()
-    wait_for_status(cluster, "failoverd maintenance on pg2")
+    wait_for_status(cluster, "A full copy keeps them")
     cluster.monitor.failoverd("maintenance", "on", "pg2")
     assert cluster.status()["nodes"]["pg2"]["job"] == "quarantined"
     assert took_s < QUICK_REJOIN_S

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from tests.lab.harness.clusters.with_rejoin import planned, wait_until_all_stream
+from tests.lab.harness.clusters.with_rejoin import (
+    planned,
+    rewind_old_primary,
+    wait_until_all_stream,
+)
 from tests.lab.harness.faults.standby_lag import hold_back
 from tests.lab.harness.hosts.server import DATA_DIR
 from tests.lab.harness.operators.rebuild import rebuilt, shell
@@ -13,7 +17,9 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(400)]
 
 
 def test_rewind_does_not_copy_the_data_that_its_source_keeps(lab):
-    cluster = planned(lab, rate=5, failover={"salvage": False, "max_data_loss": "1GB"})
+    cluster = planned(
+        lab, rate=5, rejoin="manual", failover={"salvage": False, "max_data_loss": "1GB"}
+    )
     cluster.pg2.run(["sh", "-ec", f"cd {DATA_DIR}/..; chown root: .; chmod 755 ."])
     assert f"{DATA_DIR}/pgsql_tmp.failoverd/" in rebuilt(cluster, "pg2")
     kept = shell(cluster.pg2, f"find {DATA_DIR}/pgsql_tmp.failoverd -name PG_VERSION | head -n 1")
@@ -23,6 +29,5 @@ def test_rewind_does_not_copy_the_data_that_its_source_keeps(lab):
     cluster.pg1.sql("create table never_seen ()")
     cluster.pg1.kill9_all()
     cluster.wait_until_failed_over(60)
-    wait_until_all_stream(cluster, 120)
-    assert "it was rewound" in cluster.daemon.log_text
+    rewind_old_primary(cluster, 120)
     assert not (cluster.pg1.data / "pgsql_tmp.failoverd").exists()

@@ -102,5 +102,5 @@ def test_old_primary_waits_for_a_volume_that_is_not_mounted(lab, volume):
     assert shell(cluster.pg1, f"ls {volume}") == "lost+found"
     shell(cluster.pg1, f"umount {volume}", user="root")
     wait_until_all_stream(cluster, 120)
-    assert "it was rewound" in cluster.daemon.log_text
+    assert "it started from a new base backup" in cluster.daemon.log_text
     assert_has_all_rows(cluster.pg1, cluster.pg2, "spaced")

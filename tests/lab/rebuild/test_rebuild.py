@@ -146,7 +146,7 @@ def test_old_primary_without_room_for_two_copies_is_rebuilt_in_place_only_on_com
         return "keeps trying slowly" in lab.monitor.failoverd("check", check=False).stdout
 
     cluster.wait_until(keeps_failing, 120, "the quick attempts to rejoin have failed")
-    assert "failoverd rebuild pg1 --in-place" in cluster.status()["nodes"]["pg1"]["job_detail"]
+    assert "failoverd rejoin pg1" in cluster.status()["nodes"]["pg1"]["job_detail"]
     shell(pg1, f"test -d {DATA_DIR}/base")
     kept = re.search(
         r"The WAL that no other node had is kept in (\S+);", rebuilt(cluster, "pg1", "--in-place")

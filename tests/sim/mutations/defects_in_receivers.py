@@ -75,7 +75,7 @@ RECEIVERS = of(
         "        keep_from = None\n    elif", "        keep_from = memory.keep_from or memory.primary_lsn\n    elif",
      "The keeper holds WAL for a lost primary until it is full, and commits wait."),
     ("rejoined-at-once-without-proof",
-        "        machine.jobs[divergence.node].timeline == divergence.timeline\n", "        True\n",
+        "        and job.timeline == divergence.timeline\n", "",
      "An old primary with asynchronous commits is rewound before anyone can inspect it."),
     ("old-disk-believed-over-keeper",
         "    if kept is None or proof.wal_end is None or kept.end <= proof.wal_end.end:\n", "    if True:\n",

@@ -436,7 +436,7 @@ def test_split_brain_report_gives_divergence_and_command_to_inspect_it(split_bra
     assert f"      {COMMAND}" in text
     assert "pg1: accepts writes on timeline 1" in text
     assert "pg2: accepts writes on timeline 2" in text
-    assert "Before pg1 is rebuilt" in text
+    assert "Inspect the transactions that only pg1 has" in text
     assert ProcedureStep.FENCE not in text
     document = json.loads(json.dumps(report.document("main", number, rows)))
     assert [item["commits"] for item in document["divergences"]] == [7]

@@ -67,3 +67,12 @@ def is_over(status: dict[str, Any]) -> bool:
 
 def wait_until_all_stream(cluster: QuickCluster, timeout_s: float = 90) -> None:
     cluster.wait_until(lambda: all_stream(cluster), timeout_s, "everything streams again")
+
+
+def rewind_old_primary(cluster: QuickCluster, timeout_s: float = 90) -> None:
+    """Rejoin pg1 by the command, which rewinds it despite lost commits. Use `rejoin: manual`."""
+    cluster.wait_until(lambda: cluster.status()["state"] == "watching", 30, "the failover is over")
+    timeout = "--timeout", f"{timeout_s:.0f}"
+    cluster.monitor.failoverd("rejoin", "pg1", "--yes", *timeout, timeout_s=timeout_s + 30)
+    wait_until_all_stream(cluster, timeout_s)
+    assert "it was rewound" in cluster.daemon.log_text

@@ -27,7 +27,7 @@ from failoverd.core.state.effects import (
     Rejoin,
     Salvage,
 )
-from failoverd.core.state.events import OperatorMaintains, OperatorRejoins
+from failoverd.core.state.events import OperatorMaintains, OperatorRebuilds, OperatorRejoins
 from failoverd.core.state.jobs import TRIES, Job, LossToMeasure, NodeJob
 from failoverd.core.state.results import (
     NOT_COMPARED,
@@ -130,7 +130,7 @@ def test_only_failed_comparisons_count_toward_their_limit():
 def test_node_that_wrote_on_primarys_timeline_id_is_copied(wrote_on, copied):
     """Two nodes promoted separately can share a timeline ID, so their WAL may seem to match."""
     daemon = quarantined()
-    wrote = divergence(node=PG2, against=PG1, timeline=Timeline(wrote_on))
+    wrote = divergence(node=PG2, against=PG1, timeline=Timeline(wrote_on), commits=0)
     memory = replace(daemon.machine.memory, timeline=Timeline(2))
     divergences = {PG2: DivergenceCount(wrote)}
     daemon.machine = replace(daemon.machine, divergences=divergences, memory=memory)
@@ -321,14 +321,65 @@ def test_rejoin_that_an_older_release_gave_up_is_not_retried():
     assert daemon.asked(Rejoin) == []
 
 
-def test_status_says_how_to_keep_the_commits_of_a_node_that_is_about_to_rejoin():
+def with_commits(job, policy=AUTO, **measured):
+    daemon = watching(policy)
+    count = DivergenceCount(divergence(node=PG2, against=PG1, **measured))
+    memory = replace(daemon.machine.memory, timeline=Timeline(2))
+    daemon.machine = replace(
+        daemon.machine, jobs={PG2: job}, divergences={PG2: count}, memory=memory
+    )
+    return daemon
+
+
+def next_rejoin(daemon):
+    primary = healthy(timeline=2)
+    daemon.sees(primary, dead()).sees(primary, dead())
+    (effect,) = daemon.sees(primary, dead(), after=700).asked(Rejoin)
+    return effect
+
+
+PROVEN = {"fork": Lsn(2 * HERE), "commits": 1}
+GUARANTEED = NodeJob(Job.QUARANTINED, Epoch(0), timeline=Timeline(1))
+
+
+@pytest.mark.parametrize(
+    ("job", "measured", "is_copied"),
+    [
+        (NodeJob(Job.QUARANTINED, Epoch(0)), PROVEN, True),
+        (NodeJob(Job.QUARANTINED, Epoch(0)), {"commits": 0, "complete": False}, True),
+        (NodeJob(Job.QUARANTINED, Epoch(0)), {"commits": 0}, False),
+        (replace(GUARANTEED, job=Job.SUPERSEDED), PROVEN, True),
+        (GUARANTEED, PROVEN, False),
+    ],
+    ids=["lost", "not counted", "none", "never fenced", "unacknowledged"],
+)
+def test_old_primary_is_copied_unless_its_commits_were_unacknowledged(job, measured, is_copied):
+    daemon = with_commits(job, **measured)
+    effect = next_rejoin(daemon)
+    assert (effect.copied, effect.compares_data) == (is_copied, True)
+    assert next_rejoin(daemon.answered(Rejoin, BROKEN).restarted()).copied is is_copied
+
+
+def test_failed_rebuild_of_a_node_with_lost_commits_is_not_followed_by_a_rewind():
+    daemon = with_commits(NodeJob(Job.QUARANTINED, Epoch(0)))
+    daemon.sees(healthy(timeline=2), dead()).told(OperatorRebuilds("ann", PG2))
+    assert next_rejoin(daemon.answered(Rejoin, BROKEN)).copied
+
+
+def test_rejoin_without_delay_waits_for_the_count_of_the_commits():
+    daemon = quarantined(replace(AUTO, rejoin_delay_s=0.0))
+    assert not daemon.sees(healthy(), dead(), after=5).asked(Rejoin)
+    assert daemon.sees(healthy(), dead(), after=60).asked(Rejoin)[0].copied
+
+
+def test_status_offers_the_copy_that_keeps_the_commits_of_an_old_primary():
     daemon = quarantined()
     count = DivergenceCount(divergence(node=PG2, against=PG1, commits=3))
     machine = replace(daemon.machine, divergences={PG2: count})
-    assert advice_for(machine, PG2, AUTO).endswith("failoverd maintenance on pg2")
+    assert "A full copy keeps them" in advice_for(machine, PG2, AUTO)
     assert advice_for(daemon.machine, PG2, AUTO) == ""
     manual = advice_for(machine, PG2, replace(AUTO, rejoin=RejoinChoice.MANUAL))
-    assert manual.endswith("a rejoin discards.\nMake pg2 a standby again: failoverd rejoin pg2")
+    assert manual.endswith("Make pg2 a standby again: failoverd rebuild pg2")
 
 
 def test_old_primary_that_followed_its_successor_at_boot_rejoins_at_once():
