@@ -78,7 +78,6 @@ def _check_clusters(
     echo = click.echo if not as_json else lambda _: None
     if not results_only:
         echo(f"{obj.config}: valid, {len(configuration.clusters)} cluster(s)")
-    obj.warn_of_pitfalls(configuration)
     if obj.wanted is not None and obj.wanted not in configuration.clusters:
         fail(f"unknown cluster {obj.wanted}")
     direct = direct or (isinstance(obj.daemon, OtherDaemon) and not obj.daemon.timeout)

@@ -14,7 +14,6 @@ from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
 from failoverd.cli.context import EXIT_CONFIG, Context
 from failoverd.config.document import ConfigurationErrors, read_text
 from failoverd.config.load import load
-from failoverd.config.pitfalls import pitfalls
 from failoverd.observability.documents import CandidateComparison
 from failoverd.text import visible
 
@@ -23,7 +22,6 @@ def check_config(obj: Context, *, as_json: bool) -> NoReturn:
     """Print the result, and exit with 78 if the file is invalid, and otherwise with 0."""
     file = Path(obj.config)
     errors: list[str] = []
-    warnings: list[str] = []
     lines: list[str] = []
     running: CandidateComparison | str = "the file is invalid"
     try:
@@ -32,18 +30,17 @@ def check_config(obj: Context, *, as_json: bool) -> NoReturn:
     except ConfigurationErrors as invalid:
         errors = [str(message) for message in invalid.messages]
     else:
-        warnings = pitfalls(configuration, file, text)
         running = _comparison(obj.address_for(text), text)
         lines = [f"{file}: valid, {len(configuration.clusters)} cluster(s)"]
     if as_json:
         document = {
-            "valid": not errors, "errors": errors, "warnings": warnings,
+            "valid": not errors, "errors": errors, "warnings": [],
             "running": None if isinstance(running, str) else running,
         }  # fmt: skip
         click.echo(json.dumps(document, indent=1))
     elif lines:
         click.echo(visible("\n".join([*lines, *_comparison_lines(running)])))
-    for line in (*errors, *(f"WARNING: {warning}" for warning in warnings)):
+    for line in errors:
         click.echo(line, err=True)
     sys.exit(EXIT_CONFIG if errors else 0)
 

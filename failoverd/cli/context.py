@@ -272,12 +272,6 @@ class Context:
                 return load(Path(self.config), check_files=False)
         return None
 
-    def warn_of_pitfalls(self, configuration: Configuration) -> None:
-        from failoverd.config.pitfalls import pitfalls
-
-        for warning in pitfalls(configuration, Path(self.config)):
-            click.echo(f"WARNING: {warning}", err=True)
-
 
 def fail(text: str, status: int = EXIT_REFUSED) -> NoReturn:
     click.echo(text, err=True)

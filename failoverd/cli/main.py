@@ -231,7 +231,6 @@ def list_nodes(obj: Context) -> None:
 @click.pass_obj
 def reload_configuration(obj: Context) -> None:
     """Reload the configuration file. If it has any error, nothing changes."""
-    # If this user cannot read the file, the pitfalls are still in the daemon's log.
     if configuration := obj.local_configuration():
         statuses = obj.ask("GET", "/api/v1/clusters")[1]["clusters"]
         obj.confirm_on_terminal(*(reload_warning(status, configuration) for status in statuses))
@@ -239,8 +238,6 @@ def reload_configuration(obj: Context) -> None:
     if not answer["ok"]:
         fail(f"The configuration was not reloaded, so nothing has changed:\n{answer['message']}")
     click.echo("Reloaded. Any failover in progress finishes with the old configuration.")
-    if configuration:
-        obj.warn_of_pitfalls(configuration)
 
 
 @click.command()

@@ -244,7 +244,7 @@ def _check_dead_man(name: str, cluster: models.Cluster) -> Iterator[Problem]:
         if len(candidates) < 2 <= len(cluster.nodes):
             message = (
                 "dead_man needs a standby that can be promoted, but every other node has priority:"
-                " never"
+                " never or 0"
             )
             yield at, f"{message}; write another priority, or remove dead_man"
         for unknown in sorted(set(rung.dead_man.standbys or []) - set(cluster.nodes)):

@@ -291,7 +291,7 @@ def _priority(value: Any) -> Any:
         raise WrongValueError(
             "the value is out of range", f"write a number from 0 to {_HIGHEST_PRIORITY}, or never"
         )
-    return value
+    return value or "never"  # Patroni and repmgr never promote a node with priority 0 either.
 
 
 NAME = "[a-z0-9][a-z0-9_-]{0,62}"

@@ -17,7 +17,6 @@ from failoverd.api.health_checks import serve_health_checks
 from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
 from failoverd.config.models import Configuration, HealthChecks
-from failoverd.config.pitfalls import pitfalls
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked
 from failoverd.daemon import candidate_file
@@ -67,7 +66,6 @@ class Clusters:
 
     async def run(self) -> None:
         """Monitor all clusters, and return when the monitoring of every one has stopped."""
-        self._log_pitfalls()
         self.services.records.warn_of_abandoned_clusters()
         self._end_keepers_of_removed_clusters()
         async with asyncio.TaskGroup() as group:
@@ -249,7 +247,6 @@ class Clusters:
         await asyncio.to_thread(self.services.records.update, configuration, diff.removed)
         await self._move_balancer_checks(before, lingering)
         await self._remove(diff.removed)
-        self._log_pitfalls()
         return None
 
     async def _trap_left_by(self, removals: Removals, configuration: Configuration) -> str | None:
@@ -261,10 +258,6 @@ class Clusters:
             if refusal is None or clock.monotonic() >= deadline:
                 return refusal
             await asyncio.sleep(FRESH_PROBES_S / 15)
-
-    def _log_pitfalls(self) -> None:
-        for warning in pitfalls(self._configuration, self.services.path):
-            log.logger().warning(warning)
 
     def _reload_refusal(self, configuration: Configuration, diff: Changes) -> str | None:
         if self._stopping or self._tasks.group is None:

@@ -22,10 +22,7 @@ def output_of(lab, *words):
 
 
 def test_standby_that_does_not_start_is_explained_with_its_own_log(lab):
-    cluster = QuickCluster.build(lab, synchronous=False, rate=20, nodes={"pg2": {"priority": 0}})
-    assert "0 is the lowest priority" in cluster.daemon.log_text
-    assert "0 is the lowest priority" in output_of(lab, "check")
-
+    cluster = QuickCluster.build(lab, synchronous=False, rate=20)
     cluster.pg2.configure({"max_connections": "20"})
     cluster.pg2.kill9_all()
     cluster.wait_until(

@@ -39,13 +39,13 @@ def test_invalid_file_gives_its_errors_with_their_lines(tmp_path, more, error):
 
 def test_pipe_is_read_only_once(tmp_path):
     reader, writer = os.pipe()
-    os.write(writer, SHORT.replace("192.0.2.12", "192.0.2.12, priority: 0").encode())
+    os.write(writer, SHORT.encode())
     os.close(writer)
     result = checked(f"/dev/fd/{reader}", tmp_path)
     os.close(reader)
     assert result.exit_code == 0
     assert "It was not compared" in result.stdout
-    assert f"WARNING: /dev/fd/{reader}:5:" in result.stderr
+    assert "valid, 1 cluster" in result.stdout
 
 
 def test_options_of_the_readiness_checks_are_a_usage_error(tmp_path):
