@@ -17,7 +17,7 @@ def test_missing_gate_fails_check_until_setup_installs_it_with_the_switch(lab):
     cluster = InstalledCluster(lab, 1, DebianServer)
     cluster.create_cluster()
     cluster.prepare_login()
-    monitor, primary = cluster.monitor, cluster.primary
+    monitor, primary = cluster.monitor, cluster.servers[0]
     nodes = {server.name: {"host": server.address} for server in cluster.servers}
     text = yaml.safe_dump({"clusters": {CLUSTER: {"nodes": nodes}}})
     monitor.run(["sh", "-c", f"cat >{CONFIG}; chmod 644 {CONFIG}"], input=text)

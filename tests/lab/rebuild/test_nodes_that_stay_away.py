@@ -9,6 +9,7 @@ import pytest
 from tests.lab.harness.clusters.booted import RECOVERY_S
 from tests.lab.harness.clusters.installed import InstalledCluster
 from tests.lab.harness.clusters.with_rejoin import planned, wait_until_all_stream
+from tests.lab.harness.hosts.monitor import LENIENT
 from tests.lab.harness.hosts.powered import PgdgServer
 from tests.lab.harness.hosts.server import DATA_DIR, PORT, SOCKET_DIR
 from tests.support.waiting import NotYetError, wait_until
@@ -36,7 +37,7 @@ def test_old_primary_rejoins_despite_torn_lock_files(lab):
         server.configure({"unix_socket_directories": f"{SOCKET_DIR}, {DATA_DIR}"})
         server.systemctl("restart", server.service)
     cluster.run_setup()
-    cluster.reconfigure({"rejoin_delay": "1s"})
+    cluster.reconfigure({"rejoin_delay": "1s", "failover": LENIENT})
     cluster.start_clients()
     cluster.wait_until_protected()
     pg1, pg2 = cluster.servers

@@ -8,6 +8,7 @@ import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S
 from tests.lab.harness.clusters.installed import InstalledCluster
+from tests.lab.harness.hosts.monitor import LENIENT
 from tests.lab.harness.operators.newcomer import fixes
 from tests.lab.harness.operators.restore import TIMELINE, restart_clients, stop_clients
 from tests.lab.harness.services.barman import RESTORE_COMMAND, Barman
@@ -90,6 +91,7 @@ def test_barman_follows_both_changes_of_primary_and_restores_across_them(lab):
     pg2.sql("alter system set primary_slot_name = 'pg2'; select pg_reload_conf()")
     barman = Barman.create(lab, cluster.servers, __file__)
     cluster.run_setup()
+    cluster.reconfigure({"failover": LENIENT})
     print(cluster.setup_output)  # noqa: T201
     assert barman.address not in cluster.setup_output
     assert {server.sql("show restore_command") for server in cluster.servers} == {RESTORE_COMMAND}

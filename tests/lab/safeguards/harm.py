@@ -27,7 +27,7 @@ from tests.lab.harness.checks.claims import assert_claims_are_true
 from tests.lab.harness.checks.decision_replay import every_decision_comes_out_the_same
 from tests.lab.harness.clusters.quick import QuickCluster, wait_until_it_would_work
 from tests.lab.harness.hosts.host import UNPRIVILEGED_ID
-from tests.lab.harness.hosts.monitor import CLUSTER, DAEMON_SECTION, merged
+from tests.lab.harness.hosts.monitor import CLUSTER, DAEMON_SECTION, LENIENT, merged
 from tests.lab.harness.hosts.powered import PgdgServer
 from tests.lab.harness.lab import Lab, make_synchronous
 from tests.lab.harness.operators.safeguards import SSH_PORT, is_gate_open, postmaster_pid
@@ -238,7 +238,7 @@ def _run_setup(lab: Lab, condition: Condition) -> None:
     # Setup exits with 1 if a readiness check fails, which is the purpose of some preparations.
     is_prepared = condition.prepare is not nothing and file.exists()
     assert result.returncode == 0 or is_prepared, result.stdout + result.stderr
-    sections = {"synchronous": "unmanaged", **condition.sections}
+    sections = merged({"synchronous": "unmanaged", "failover": LENIENT}, condition.sections)
     changes = {"clusters": {CLUSTER: sections}, "daemon": DAEMON_SECTION}
     file.write_text(yaml.safe_dump(merged(yaml.safe_load(file.read_text()), changes)))
     with (monitor.etc / "known_hosts").open("a") as trusted:

@@ -6,6 +6,7 @@ import pytest
 
 from tests.lab.harness.clusters.installed import InstalledCluster
 from tests.lab.harness.clusters.with_rejoin import planned, wait_until_all_stream
+from tests.lab.harness.hosts.monitor import LENIENT
 from tests.lab.harness.services.backups import BackupServer
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(400)]
@@ -44,6 +45,7 @@ def test_backup_server_behind_a_slow_link_has_no_gap(lab, work):
     new.sql("alter system set primary_slot_name = 'pg2'; select pg_reload_conf()")
     backup = BackupServer.create(lab, cluster.servers)
     cluster.run_setup()
+    cluster.reconfigure({"failover": LENIENT})
     cluster.start_clients()
     cluster.wait_until_protected()
 

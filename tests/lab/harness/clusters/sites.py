@@ -8,7 +8,7 @@ from typing import Any
 import yaml
 
 from tests.lab.harness.clusters.installed import InstalledCluster
-from tests.lab.harness.hosts.monitor import CLUSTER, merged
+from tests.lab.harness.hosts.monitor import CLUSTER, LENIENT, merged
 from tests.lab.harness.lab import Lab
 
 ROUND_TRIP_MS = 40
@@ -35,7 +35,8 @@ def in_sites(
     cluster.create_cluster()
     cluster.run_setup(*(["--keeper"] if keeper else []))
     nodes = {server.name: {"site": places[server.name]} for server in cluster.servers}
-    changes = {"clusters": {CLUSTER: {"nodes": nodes, **(settings or {})}}}
+    own = {"nodes": nodes} if keeper else {"nodes": nodes, "failover": LENIENT}
+    changes = {"clusters": {CLUSTER: merged(own, settings or {})}}
     file = cluster.monitor.etc / "config.yaml"
     document = merged(yaml.safe_load(file.read_text()), {**changes, "daemon": {"site": own_site}})
     file.write_text(yaml.safe_dump(document, sort_keys=False))

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 from pathlib import Path
 from typing import Any
 
 from tests.lab.harness.hosts.host import UNPRIVILEGED
-from tests.lab.harness.hosts.monitor import Monitor
+from tests.lab.harness.hosts.monitor import LENIENT, Monitor
 from tests.lab.harness.hosts.server import MONITOR_ROLE, DatabaseHost
 from tests.lab.harness.hosts.service_monitor import ServiceMonitor
 from tests.lab.harness.lab import Lab
@@ -68,13 +69,15 @@ class Growing(Newcomer):
     def sets_up(self, *hosts: str, options: str = "", more: str = "") -> None:
         """Run `failoverd setup`, append `more` to the cluster's section, and start the daemon.
 
-        Replication is asynchronous unless `more` sets `synchronous`.
+        Replication is asynchronous, with `LENIENT` limits, unless `more` sets `synchronous`.
         """
         self.runs(
             f"failoverd setup --yes --applications direct --no-keeper {options} {' '.join(hosts)}"
         )
         own = "" if "synchronous:" in more else "    synchronous: unmanaged\n"
         text = self.config.read_text().replace("    synchronous: managed\n", own)
+        if own and "failover:" not in text + more:
+            text += f"    failover: {json.dumps(LENIENT)}\n"
         self.config.write_text(text + more)
         if isinstance(self.monitor, ServiceMonitor):
             self.runs("failoverd reload")
