@@ -79,7 +79,7 @@ def duration_s(text: str, option: str = "--for") -> float:
 lose_slots_option = click.option(
     "--lose-slots",
     is_flag=True,
-    help="Switch over even if that loses a logical slot, or WAL that a backup needs.",
+    help="Switch over even if that loses unlogged data, a logical slot or a backup's WAL.",
 )
 force_option = click.option(
     "--force", is_flag=True, help="Stop the primary even if PgBouncer cannot pause every client."

@@ -25,6 +25,7 @@ from failoverd.config.models import (
 )
 from failoverd.config.section import Section
 from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.facts.unreplicated import UnreplicatedKind
 from failoverd.core.facts.values import NodeName, TargetName
 from failoverd.core.policy import (
     NO_LIMIT_S,
@@ -35,6 +36,8 @@ from failoverd.core.policy import (
     StepLimits,
     TargetPolicy,
 )
+from failoverd.core.readiness.comparison.difference import is_accepted
+from failoverd.core.readiness.concerns import acceptance_key
 from failoverd.core.readiness.recovery_time import FailoverTiming, RungTiming
 
 
@@ -167,6 +170,11 @@ def to_policy(cluster: Cluster, daemon: Daemon | None = None) -> Policy:
         keeper=cluster.keeper is not None,
         keeps_slots=cluster.logical_slots == "keep",
         synchronous_count=cluster.synchronous_count,
+        accepted_losses=frozenset(
+            kind.check
+            for kind in UnreplicatedKind
+            if is_accepted(acceptance_key(kind.check), cluster.accept_differences)
+        ),
         dead_man=_dead_man(cluster),
         rejoin=cluster.rejoin,
         rejoin_delay_s=cluster.rejoin_delay,

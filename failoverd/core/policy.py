@@ -199,6 +199,8 @@ class Policy:
     """How long applications may be unable to commit before a standby takes over."""
     synchronous_by_default: bool = stored(False, added=True)
     """Whether `synchronous` is not written (failover/default_replication.py)."""
+    accepted_losses: frozenset[str] = stored(frozenset[str](), added=True)
+    """The checks of unreplicated data whose warnings `accept_differences` accepts (rule 39)."""
 
     @property
     def threshold_s(self) -> float:

@@ -116,6 +116,7 @@ from failoverd.core.reconcile.forgotten_freezes import update_forgotten_freezes
 from failoverd.core.reconcile.hold import update_given_up_wal, update_hold
 from failoverd.core.reconcile.keeper import update_keep_from
 from failoverd.core.reconcile.logical_slots import update_logical_slots
+from failoverd.core.reconcile.losses import update_losses
 from failoverd.core.reconcile.membership import forget_removed_nodes
 from failoverd.core.reconcile.nodes import update_node_jobs
 from failoverd.core.reconcile.primary_record import update_primary_record
@@ -253,6 +254,7 @@ AFTER_TRANSITION: tuple[Callable[[Machine, Machine, Inputs], Machine], ...] = (
     lambda _, m, i: update_keep_from(m, i.policy) if m.is_redirecting else m,
     lambda _, m, i: note_asynchronous_promotion(m, i.policy),
     lambda before, m, i: note_switchover(before, m, i.now),
+    lambda before, m, i: update_losses(before, m, i.event, i.policy),
     lambda before, m, i: restore_receivers(before, m, i.event, i.policy),
     # A gate stays closed while the switch has a marker, so the switch is given up first.
     lambda _, m, i: update_dead_man(m, i.event, i.now, i.policy),

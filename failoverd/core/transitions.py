@@ -57,7 +57,12 @@ from failoverd.core.failover.preconditions import (
     start_failover,
 )
 from failoverd.core.failover.redirection import settling_until
-from failoverd.core.failover.switchover import after_preparation, due_switchover, must_go_back
+from failoverd.core.failover.switchover import (
+    after_preparation,
+    due_switchover,
+    must_go_back,
+    undo_for_loss,
+)
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.crash_restarts import is_restarting_primary
 from failoverd.core.reconcile.nodes import leads_standbys
@@ -373,7 +378,9 @@ def salvaging(
     if isinstance(successor, Promoting) and is_expired(state.proof, now):
         return salvage.fence_after_salvage(state, event.result, machine, policy)
     if isinstance(successor, Promoting):
-        return logical_slots.before_promotion(state, successor, machine, policy)
+        successor = logical_slots.before_promotion(state, successor, machine, policy)
+    if isinstance(successor, Promoting):
+        return undo_for_loss(successor, machine, policy) or successor
     return successor
 
 
@@ -480,8 +487,8 @@ def reverting(
         cause, advice = _why_not_started(state, barred=barred)
         why = f"{state.primary} was not restarted because {cause}; {state.why}"
         again = resume_fence(state.primary, machine, policy, why)
-        if machine.keeps_slots:  # Otherwise a switchover would be undone for a slot again.
-            again = replace(again, incident=replace(again.incident, lose_slots=True))
+        # Otherwise a switchover would be undone for the same loss again.
+        again = replace(again, incident=replace(again.incident, lose_slots=True))
         return Blocked(BlockReason.NO_FENCE_PROOF, why, now.monotonic, at, advice, again)
     # Work that is pending on an unreachable host is retried as a background job.
     return Watching() if state.then is None else Blocked(state.then, state.why, now.monotonic, at)

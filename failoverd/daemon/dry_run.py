@@ -24,6 +24,7 @@ from failoverd.core.facts.unreplicated_text import effects_of, qualified
 from failoverd.core.facts.values import NodeName, Now
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.incident_elections import trial_election
+from failoverd.core.failover.planned_loss import unlogged_loss, why_switchover_loses
 from failoverd.core.failover.preconditions import incident_by_order, stop_mode
 from failoverd.core.failover.preview import preview_failover
 from failoverd.core.failover.redirection import close_effects
@@ -81,19 +82,23 @@ def dry_run_document(
     fates = _expected_fates(machine, election.candidate, policy)
     inventory = (inventory or machine.memory.inventory).with_slots(fates)
     affected = inventory.affected(has_all_wal=incident.trigger is Trigger.SWITCHOVER)
-    warnings = [*effects_of(affected)]
+    warnings, unlogged, unaccepted = [*effects_of(affected)], unlogged_loss(affected, policy), ""
     loss = None if election.loss is None else election.loss.sentence
     if incident.trigger is Trigger.SWITCHOVER:
         warnings += stall_warnings(consumers)
         loss = loss and "no data loss is expected"  # Otherwise the switchover is undone.
+        unaccepted = "" if incident.lose_slots else why_switchover_loses(unlogged)
+    is_whole = election.loss is not None and election.loss.nothing
+    has_all_wal = incident.trigger is Trigger.SWITCHOVER or is_whole
     return {
-        "refused": refused,
+        "refused": refused or unaccepted or None,
+        "unaccepted_loss": unaccepted or None,
         "warnings": warnings,
         "obstacles": list(preview_failover(machine, now, policy).obstacles),
         "election": {
             "candidate": election.candidate,
             "position": None if election.position is None else str(election.position),
-            "loss": loss and qualified(loss, affected),
+            "loss": loss and qualified(loss, affected, has_all_wal=has_all_wal),
             "refused": dict(sorted(election.refused.items())),
         },
         "steps": list(_steps(incident, machine, policy, nodes, election, consumers)),

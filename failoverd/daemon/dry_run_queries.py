@@ -37,7 +37,7 @@ async def inventory_now(supervisor: Supervisor) -> Inventory | None:
         return None
     try:
         async with asyncio.timeout(INVENTORY_S + 1):  # The call may first wait for its turn.
-            answer = await inspect_databases(node.host, node.arguments, INVENTORY_S)
+            answer = await inspect_databases(node.host, node.arguments, INVENTORY_S, "unlogged")
     except TimeoutError:
         return None
     return None if answer.timed_out else parse_inventory(answer.fields)

@@ -155,5 +155,8 @@ class Requests:
 
 
 async def _with_next_starts(command: OperatorRestarts, supervisor: Supervisor) -> OperatorRestarts:
-    """Ask every host what a restart of its server would change, and add that to the command."""
-    return replace(command, next_starts=await read_next_starts(supervisor.effect_context()))
+    """Add to the command what a restart would change on each host, and what a switchover loses."""
+    starts, inventory = await asyncio.gather(
+        read_next_starts(supervisor.effect_context()), inventory_now(supervisor)
+    )
+    return replace(command, next_starts=starts, inventory=inventory)

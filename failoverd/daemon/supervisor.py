@@ -18,6 +18,7 @@ from failoverd.core.commands.operator_commands import ENDS_OUTAGE, command_refus
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import ClusterView, NodeReport
 from failoverd.core.facts.dead_man import HostClockReading, Phase
+from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.values import Epoch, Instant, NodeName
 from failoverd.core.failover.fallback import awaits_probe_before_fallback
 from failoverd.core.failover.redirection import is_fencing_lost_host
@@ -149,6 +150,7 @@ class Supervisor:
         self._journaled.leads = self.leadership.may_act()
         self._clocks: dict[NodeName, HostClockReading] = {}
         self._archive_gaps: dict[Epoch, Verification] = {}
+        self._inventory: Inventory | None = None
         self._comparison = SuccessorComparison()
         self._frozen_at: dict[tuple[NodeName, Epoch], Instant] = {}
         self._renewals = DeadManRenewal(self, self._queue.put_nowait, observer.renewed, shared.lag)
@@ -501,7 +503,10 @@ class Supervisor:
         view = with_slot_obstacles(view, findings, self.machine.memory)
         host = None if primary is None else findings.hosts.get(primary)
         inventory = None if host is None else host.inventory
-        changed = None if inventory == self.machine.memory.inventory else inventory
+        # A checkpoint or a stopped server's files may have given a later result since.
+        is_new = inventory is not self._inventory and self.machine.incident is None
+        changed = inventory if is_new and inventory != self.machine.memory.inventory else None
+        self._inventory = inventory if is_new else self._inventory
         memory = self.machine.memory
         lacking = nodes_lacking_data(memory.lacking_data, findings.comparisons)
         collations = nodes_with_other_collation(memory, view, findings.comparisons)

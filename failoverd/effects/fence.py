@@ -414,6 +414,7 @@ async def _verify_stopped(answer: HostAnswer, attempt: Attempt) -> FenceProof:
         evidence=Evidence(sentence),
         wal_end=_wal_end(answer, attempt),
         boot_id=facts.boot_id,
+        unlogged_files=facts.unlogged_files,
     )
 
 

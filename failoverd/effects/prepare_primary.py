@@ -13,6 +13,7 @@ from dataclasses import replace
 from failoverd.core.diagnosis.consumer_slots import FOR_REJOIN, consumer_slots, slots_to_inherit
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.reserved_names import SLOT_NAME, slot_name
+from failoverd.core.facts.unreplicated import UNLOGGED, Inventory
 from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness.end_to_end import Reach, Verification
 from failoverd.core.state.effects import PreparePrimary, SetSynchronous
@@ -23,6 +24,7 @@ from failoverd.effects.own_primary import IDENTIFIER
 from failoverd.effects.unused_slots import drop_unused_slots
 from failoverd.text import listed, size, sql_literal
 from failoverd.transport.budget import ServerBudget
+from failoverd.transport.inventory import parse_inventory
 from failoverd.transport.postgres import SqlSession, connect
 
 CHECKPOINT = "checkpoint"
@@ -43,6 +45,7 @@ it would only retain WAL. `limit_bytes` is negative if slots may retain any amou
 """
 
 
+NAMES_S = 15.0
 RESERVE_S = 1.0
 """How long a promotion may wait for the slots of WAL consumers."""
 
@@ -111,6 +114,7 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
     for_lost = await _retain_for_lost_nodes(attempt, of_lost, limit_bytes)
     if existing.row["archives"] and not stopped:
         archive = await _search_archive(attempt)
+    emptied = await _emptied_relations(attempt)
     checkpoint = await _checkpoint(attempt)
     notes = [
         f"replication slots created: {', '.join(missing)}" if missing else "",
@@ -126,7 +130,23 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
     return PrimaryPrepared(
         attempt.evidence(f"{effect.node}: {'; '.join(note for note in notes if note)}"),
         "" if gap is None else gap.detail,
+        emptied,
     )
+
+
+async def _emptied_relations(attempt: Attempt) -> Inventory | None:
+    """Look up the unlogged relations that the promotion has reset, unless none held data.
+
+    The catalog is replicated, so this finds even a table that no inspection has seen.
+    """
+    losses = (loss for loss in attempt.context.memory.losses if loss.new_primary == attempt.name)
+    loss = next((loss for loss in losses if loss.awaits_names), None)
+    if loss is None:
+        return None
+    request = {"mode": "emptied", "pages": " ".join(loss.unlogged_files), "address": ""}
+    answer = await attempt.ask("readiness", NAMES_S + 5, seconds=f"{NAMES_S:.0f}", **request)
+    inventory = parse_inventory(answer.fields)
+    return inventory and inventory.only(UNLOGGED)
 
 
 async def _retain_for_lost_nodes(attempt: Attempt, slots: set[str], limit_bytes: int | None) -> str:

@@ -42,6 +42,7 @@ _FIRST = (
     "lease",
     "dead_man",
     "last_error",
+    "unlogged_files",
     "status",
     "silence",
     "steps",

@@ -73,6 +73,11 @@ def handover(records: TimedEntries) -> list[dict[str, str]]:
     ]
 
 
+def has_failed_duty(records: TimedEntries) -> bool:
+    """Return whether the new primary lacks data or slots, or fails a backup or the archive."""
+    return any(_HANDOVER[entry.answer] is Reach.FAILED for entry in _duties(records))
+
+
 def missing_data(records: TimedEntries) -> str:
     return listed(filter(None, (entry.target_result for entry in _duties(records))), "")
 

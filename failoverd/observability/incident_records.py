@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+
 from failoverd.core.facts.cluster import SyncBypass
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.evidence import WalLoss
@@ -9,6 +11,7 @@ from failoverd.core.facts.logical_slots import SlotFate
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.values import NodeName, WallTime
 from failoverd.core.failover.election import Election
+from failoverd.core.reconcile.losses import with_emptied
 from failoverd.core.reporting.bypassed_commits import with_unflushed
 from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
 from failoverd.core.state import results
@@ -48,7 +51,7 @@ def bypasses_of(records: TimedEntries) -> list[SyncBypass]:
 def left_behind(records: TimedEntries) -> Inventory:
     """Return the objects, such as unlogged tables, that were not replicated to the new primary."""
     inventories = (entry.left_behind for _, entry in records if entry.left_behind.objects)
-    return next(inventories, Inventory())
+    return functools.reduce(with_emptied, inventories, next(inventories, Inventory()))
 
 
 def slot_fates(records: TimedEntries) -> tuple[SlotFate, ...]:

@@ -13,7 +13,7 @@ from failoverd.clock import iso_time
 from failoverd.core.facts.evidence import CommandRun
 from failoverd.core.facts.loss_statement import stated_bytes
 from failoverd.core.facts.unreplicated import Inventory
-from failoverd.core.facts.unreplicated_text import LIST_UNLOGGED, qualified, repair
+from failoverd.core.facts.unreplicated_text import LIST_UNLOGGED, loss_sentence, repair
 from failoverd.core.facts.values import WallTime
 from failoverd.core.reporting.bypassed_commits import with_unflushed
 from failoverd.core.reporting.journal_entry import JournalEntry
@@ -59,6 +59,7 @@ from failoverd.observability.incident_summary import (
     summary,
 )
 from failoverd.observability.incident_text import (
+    has_loss,
     lost_text,
     outage_text,
     outage_without_failover,
@@ -142,7 +143,7 @@ def document(cluster: str, number: Number, records: TimedEntries) -> dict[str, A
     election = next((entry.election for _, entry in records if entry.election is not None), None)
     if election is not None and election.loss is not None:
         expected = with_unflushed(election.loss, bypasses_of(records))
-        sentence = qualified(expected.sentence, left_behind(records))
+        sentence = loss_sentence(expected, left_behind(records))
         election = replace(
             election, loss=replace(expected, sentence=sentence, lost_bytes=stated_bytes(expected))
         )
@@ -192,6 +193,10 @@ def title(cluster: str, number: Number, records: TimedEntries) -> str:
         return f"{_TITLES[head['outcome']]} {number} of cluster {cluster}"
     called = _TITLES.get(head["trigger"], "Incident")
     result = "blocked" if head["blocked"] else _RESULTS.get(head["outcome"], head["outcome"])
+    if head["new_primary"] and has_loss(head):
+        result = "completed with data loss"
+    elif head["new_primary"] and end_to_end.has_failed_duty(records):
+        result = "completed with errors"
     if head["new_primary"] and are_writes_still_down(records):
         result = "writes have not resumed"
     return f"{called} {number} of cluster {cluster}: {result}"
@@ -316,7 +321,7 @@ def _loss(records: TimedEntries) -> list[str]:
     if entries_with_result(
         records, results.LossMeasured
     ):  # A later measurement covers only the WAL.
-        sentence = qualified(sentence, left_behind(records))
+        sentence = loss_sentence(loss, left_behind(records))
     lost = f"- {kind} (in bytes of WAL, not in commits): {_text(sentence)}."
     kept_bytes = keeper_bytes_of(records)
     return [

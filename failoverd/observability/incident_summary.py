@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from failoverd.clock import iso_time
 from failoverd.core.diagnosis.diagnosis import SEEN_DEAD, Diagnosis
-from failoverd.core.facts.unreplicated_text import exceptions_text
+from failoverd.core.facts.unreplicated_text import losses_text
 from failoverd.core.facts.values import NodeName, WallTime
 from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
 from failoverd.core.reporting.recovery import RestartResult
@@ -215,7 +215,7 @@ def _takeover(records: TimedEntries) -> Takeover:
         "bypasses": list(map(str, bypasses_of(records))),
         "keeper_bytes": keeper_bytes_of(records),
         "missing_data": missing_data(records),
-        "not_replicated": with_missing_data(exceptions_text(left_behind(records)), records),
+        "not_replicated": with_missing_data(losses_text(left_behind(records)), records),
     }
 
 

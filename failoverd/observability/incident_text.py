@@ -27,21 +27,26 @@ def account(incident: IncidentSummary) -> str:
     if kept_bytes := incident.get("keeper_bytes"):
         took_over += f" with {size(kept_bytes)} of WAL from the keeper"
     took_over += duration_clause(incident)
-    exceptions = incident.get("not_replicated")
-    lost = (
-        f"{_loss_clause(incident)}, not counting {exceptions}"
-        if exceptions
-        else _loss_clause(incident)
-    )
-    if missing := incident.get("missing_data"):
-        lost = f"but it lacks {missing}"
-        if incident["lost_bytes"] != 0 or not incident["loss_proven"]:
-            lost += f", {_loss_clause(incident)}"
+    lost = _loss_clause(incident)
+    if lacking := incident.get("not_replicated") or incident.get("missing_data"):
+        has_all_wal = incident["lost_bytes"] == 0 and incident["loss_proven"]
+        lost = f"but it lacks {lacking}" if has_all_wal else f"but it lacks {lacking}, {lost}"
     if bypasses := incident.get("bypasses"):
         lost += f". Commits of {listed(bypasses)} may be lost"
     if incident["trigger"] == "switchover" and not incident.get("host_shutdown"):
         return f"{took_over}, {lost}."
     return f"{cause(incident)}, {took_over}, {lost}."
+
+
+def has_loss(incident: IncidentSummary) -> bool:
+    """Return whether a change of primary is known or estimated to have lost anything."""
+    if incident["not_replicated"]:
+        return True
+    if incident["synchronous_only"] and incident["loss_proven"]:
+        return False
+    if (commits := incident["lost_commits"]) is not None:
+        return commits > incident["waiting_commits"]
+    return bool(incident["lost_bytes"])
 
 
 def outage_text(incident: IncidentSummary) -> str:

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from dataclasses import asdict
 
-from failoverd.core.commands.rolling_restart import plan_restart, restart_to_resume
+from failoverd.core.commands.rolling_restart import (
+    plan_restart,
+    restart_to_resume,
+    why_primary_stays,
+)
+from failoverd.core.failover.planned_loss import TO_ACCEPT
 from failoverd.core.policy import Policy
 from failoverd.core.reporting.rolling_restart import (
     plan_lines,
@@ -47,10 +52,13 @@ def restart_plan_document(
         return {"refused": plan, "nodes": [], "steps": [], "done": [], "resumes": False,
                 "primary_by": None}  # fmt: skip
     restarts_primary = plan.primary in plan.remaining
+    steps = list(plan_lines(plan, command.next_starts))
+    if restarts_primary and (why := why_primary_stays(machine, command, policy)):
+        steps[-1] += f" {plan.primary} stays the primary, because {why}. {TO_ACCEPT}"
     return {
         "refused": None,
         "nodes": list(plan.remaining),
-        "steps": list(plan_lines(plan, command.next_starts)),
+        "steps": steps,
         "done": list(plan.done),
         "resumes": restart_to_resume(machine, command.request) is not None,
         "primary_by": str(plan.method_for(plan.primary)) if restarts_primary else None,

@@ -90,9 +90,14 @@ async def look_at_host_readiness(
     return Look(Outcome.OK, began, ended), replace(readiness, start_gate=gate)
 
 
-async def inspect_databases(host: Host, arguments: Mapping[str, str], limit_s: float) -> HostAnswer:
-    """Have a host list each database's unreplicated objects and missing extensions."""
-    arguments = {**arguments, "address": "", "mode": "databases", "seconds": f"{limit_s:.0f}"}
+async def inspect_databases(
+    host: Host, arguments: Mapping[str, str], limit_s: float, mode: str = "databases"
+) -> HostAnswer:
+    """Have a host list each database's unreplicated objects and missing extensions.
+
+    The mode `unlogged` skips the databases that have no unlogged relation.
+    """
+    arguments = {**arguments, "address": "", "mode": mode, "seconds": f"{limit_s:.0f}"}
     return await host.call_in_turn("readiness", arguments, timeout_s=limit_s)
 
 

@@ -85,6 +85,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             lock_wait=_lock_wait_in(answer),
             wal_written=answer.number("wal_written"),
             has_disk_fault=answer.field("disk_fault") == "yes",
+            unlogged_files=_unlogged_files(answer),
         )
     except (ValueError, LookupError):
         return None
@@ -129,6 +130,12 @@ def _missing_safeguards(answer: HostAnswer) -> frozenset[Safeguard] | None:
     if "missing" not in answer.fields:
         return None
     return frozenset(part for part in Safeguard if part in answer.field("missing").split())
+
+
+def _unlogged_files(answer: HostAnswer) -> tuple[str, ...] | None:
+    if "unlogged_files" not in answer.fields:
+        return None
+    return tuple(answer.field("unlogged_files").split())
 
 
 def _required_field(answer: HostAnswer, name: str) -> str:

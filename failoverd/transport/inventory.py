@@ -37,10 +37,15 @@ def parse_inventory(fields: Mapping[str, Sequence[str]]) -> Inventory | None:
         ]
     except (ValueError, KeyError, TypeError):
         return None
-    inspected = dict(filter(None, map(_unlogged_tables, fields.get("unlogged", ()))))
+    inspected = dict(filter(None, map(_unlogged_relations, fields.get("unlogged", ()))))
     tables = [
         Unreplicated(UnreplicatedKind.UNLOGGED_TABLE, name, database)
-        for database, (names, _) in inspected.items()
+        for database, (names, _, _) in inspected.items()
+        for name in names
+    ][:MOST_TABLES]
+    sequences = [
+        Unreplicated(UnreplicatedKind.UNLOGGED_SEQUENCE, name, database)
+        for database, (_, _, names) in inspected.items()
         for name in names
     ][:MOST_TABLES]
     uninspected = [
@@ -48,19 +53,20 @@ def parse_inventory(fields: Mapping[str, Sequence[str]]) -> Inventory | None:
         for name in databases
         if name not in inspected
     ]
-    total = sum(count for _, count in inspected.values())
-    return Inventory((*tables, *shared, *uninspected), max(0, total - len(tables)))
+    total = sum(count for _, count, _ in inspected.values())
+    return Inventory((*tables, *sequences, *shared, *uninspected), max(0, total - len(tables)))
 
 
-def _unlogged_tables(line: str) -> tuple[str, tuple[list[str], int]] | None:
-    """Parse the line that reports one database's unlogged tables.
+def _unlogged_relations(line: str) -> tuple[str, tuple[list[str], int, list[str]]] | None:
+    """Parse the line that reports one database's unlogged relations.
 
-    Return the database's name, the names of the first few tables and the number of all of them, or
-    None if the line is malformed.
+    Return the database's name, the names of the first few tables, the number of all of them and the
+    names of the first few sequences, or None if the line is malformed.
     """
     try:
-        database, names, count = json.loads(line)
-        return _text(database), ([_text(name) for name in names], int(count))
+        database, tables, count, *rest = json.loads(line)
+        sequences = [_text(name) for names in rest for name in names]
+        return _text(database), ([_text(name) for name in tables], int(count), sequences)
     except (ValueError, TypeError, OverflowError):
         return None
 

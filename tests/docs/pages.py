@@ -26,7 +26,8 @@ WHEN = {
     "after_two_looks": "after two probes, or after the threshold if one was inconclusive",
     "after_threshold": "after the threshold",
     "after_recovery_limit": "after `detection.recovery_limit`",
-    "by_clean_stop_policy": "after the threshold, if `failover.on_clean_stop: failover`",
+    "by_clean_stop_policy": "after the threshold, if `failover.on_clean_stop: failover` and"
+    " [nothing is lost](data-loss.md#planned-work-keeps-it)",
     "by_half_hung_policy": (
         "after `detection.half_hung_after`, if `failover.on_half_hung: failover`"
     ),

@@ -119,7 +119,7 @@ def apply_ack(machine: Machine, *_: object) -> Applied:
         for node, restart in machine.restarts.items()
         if restart.phase is not RestartPhase.GAVE_UP
     }
-    machine = replace(machine, memory=replace(machine.memory, archive_gaps=frozenset()))
+    machine = replace(machine, memory=replace(machine.memory, archive_gaps=frozenset(), losses=()))
     machine = replace(machine, last_confirmed=None, failovers=(), stall_failover_at=None)
     return replace(machine, restarts=restarts), after
 

@@ -3,6 +3,7 @@
 A standby cannot replay WAL while its `max_connections`, or one of four similar settings, is lower
 than the primary's. Standbys are therefore restarted first and the primary last, after a switchover.
 If the primary lowers such a setting, the order is reversed and the primary is restarted in place.
+It is also restarted in place if a switchover would lose data that replication does not carry.
 Source: PostgreSQL documentation, "Hot Standby", "Administrator's Overview".
 """
 
@@ -22,7 +23,9 @@ from failoverd.core.commands.suggestion import suggesting
 from failoverd.core.diagnosis.diagnosis import FINE, describe
 from failoverd.core.facts.maintenance import Maintenance
 from failoverd.core.facts.sync_guarantee import parse_setting
+from failoverd.core.facts.unreplicated_text import losses_text
 from failoverd.core.facts.values import NodeName, Now, WallTime
+from failoverd.core.failover.planned_loss import expected_loss, unlogged_loss
 from failoverd.core.failover.switchover import no_such_node, obstacles
 from failoverd.core.failover.sync_setting import would_wait_without
 from failoverd.core.policy import Mode, Policy
@@ -73,8 +76,14 @@ def plan_restart(
     elif resumed is not None and resumed.node == primary and has_rebooted(machine, resumed):
         nodes, plan = nodes - {primary}, replace(plan, done=(*done, primary))
     lowered = _lowered_setting(machine, command) if primary in nodes else ""
+    loss = why_primary_stays(machine, command, policy) if primary in nodes else ""
+    if loss and command.request.reboot:
+        return (
+            f"{loss}. To accept that, add --lose-slots.\n"
+            f"To keep {primary} as the primary instead, reboot each host yourself"
+        )
     if primary in nodes:
-        candidates = () if lowered else _possible_successors(machine, policy)
+        candidates = () if lowered or loss else _possible_successors(machine, policy)
         order = (*standbys, primary) if not lowered else (primary, *standbys)
         plan = replace(plan, remaining=order, successors=candidates)
     if lowered and (command.request.program_digest or command.request.reboot):
@@ -94,6 +103,18 @@ def plan_restart(
     if refusal := next(filter(None, refusals), ""):
         return refusal
     return _with_safe_successors(machine, plan, command.next_starts, policy)
+
+
+def why_primary_stays(machine: Machine, command: OperatorRestarts, policy: Policy) -> str:
+    """Return what makes a rolling restart do without its switchover (rule 39), or ""."""
+    unlogged = unlogged_loss(command.inventory or machine.memory.inventory, policy)
+    losses = [
+        expected_loss(machine, node, policy).with_unlogged(unlogged)
+        for node in _possible_successors(machine, policy)
+    ]
+    if command.request.lose_slots or not (losses and all(loss.objects for loss in losses)):
+        return ""
+    return f"a switchover would lose {losses_text(losses[0])}"
 
 
 def has_rebooted(machine: Machine, plan: RollingRestart) -> bool:

@@ -24,6 +24,8 @@ FOR_REJOIN = "for rejoin"
 RETAINING_SLOT = "failoverd_consumers"
 """The slot with which a standby retains the WAL that the primary's consumers still need."""
 
+SEGMENT_BYTES = 16 * 2**20
+
 _NEVER_INHERITED = (RETAINING_SLOT, "pg_conflict_detection")
 """From version 19, a subscriber creates the second one itself, and reserves its name."""
 
@@ -90,3 +92,21 @@ def awaited_consumers(memory: Memory, nodes: Collection[NodeName]) -> list[str]:
     active = {slot.name for slot in memory.slots if slot.active}
     owed = consumer_slots(memory.slots_owed, memory, nodes)
     return [slot.name for slot in owed if slot.name not in active]
+
+
+def unretained_consumers(
+    primary: ServerFacts,
+    standby: ServerFacts,
+    memory: Memory,
+    nodes: Collection[NodeName],
+    segment_bytes: int = SEGMENT_BYTES,
+) -> list[Slot]:
+    """Return the slots whose consumers need WAL that the standby does not retain, by the polls."""
+    if primary.written_lsn is None or standby.received_lsn is None:
+        return []
+    own = retaining_slot(standby)
+    kept_bytes = primary.written_lsn - standby.received_lsn + ((own and own.retained_bytes) or 0)
+    # A consumer that keeps up still confirms only complete segments.
+    limit_bytes = kept_bytes + 2 * segment_bytes
+    slots = (slot for slot in consumer_slots(primary.slots, memory, nodes) if not slot.temporary)
+    return [slot for slot in slots if (slot.retained_bytes or 0) > max(limit_bytes, 0)]

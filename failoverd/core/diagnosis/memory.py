@@ -18,6 +18,7 @@ from failoverd.core.facts.cluster import (
     ServerFacts,
     Slot,
 )
+from failoverd.core.facts.losses import Loss
 from failoverd.core.facts.maintenance import Maintenance
 from failoverd.core.facts.reserved_names import slot_name
 from failoverd.core.facts.storage import CLEAR, CUSTOM, marks_of, stored
@@ -293,6 +294,13 @@ class Memory:
     """The history of `timeline`, if it has been read."""
     inventory: Inventory = stored(factory=Inventory, added=True)
     """The primary's objects that physical replication does not carry, such as unlogged tables."""
+    planned_stop: Inventory | None = stored(None, added=True, lazy=True)
+    """What attempts to replace the primary have found at stake since its shutdown began.
+
+    It is None unless the primary is shutting down or was shut down (planned_stop.py).
+    """
+    losses: tuple[Loss, ...] = stored((), added=True)
+    """What changes of primary have lost, or may have, since the last `failoverd ack`."""
     lacking_data: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
     """The nodes that lacked pages of a table or index when they were last compared as standbys."""
     other_collations: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)

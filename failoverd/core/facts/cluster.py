@@ -493,6 +493,8 @@ class HostFacts:
     """When a WAL file was last modified, in Unix seconds. It is read only on a suspicion."""
     has_disk_fault: bool = stored(False, added=True)
     """Whether a synced test write has failed or hung. It is tried while the primary is stalled."""
+    unlogged_files: tuple[str, ...] | None = stored(None, added=True)
+    """The files that hold unlogged data. Only a primary that is down is searched for them."""
 
     @property
     def log_quote(self) -> str:

@@ -89,6 +89,8 @@ class FenceProof:
     """
     boot_id: str = stored("", added=True)
     """The boot of the host on which the server was stopped, or "" for another kind of fence."""
+    unlogged_files: tuple[str, ...] | None = stored(None, added=True)
+    """The files that hold unlogged data on the fenced node, or None if its host did not say."""
 
 
 PROOF_LIFETIME_S = 30.0

@@ -1,14 +1,27 @@
-"""The inventory of a primary's objects whose state physical replication does not carry.
+"""The list of what physical replication does not carry, and a primary's inventory of such objects.
 
-A standby that has all of the primary's WAL still lacks the rows of unlogged tables and the logical
-slots that it has not synchronized. A standby that lacks some WAL may also lack changes that a
-subscription has already confirmed to its publisher.
+A standby gets a base backup and the WAL. It therefore lacks what a base backup leaves out, unless
+the WAL recreates it. Source: PostgreSQL documentation, "Backing Up the Data Directory", and
+`excludeDirContents` and `sendDir` in src/backend/backup/basebackup.c.
+
+    left out                                    kind
+    the main forks of unlogged relations        UNLOGGED_TABLE, with its indexes and TOAST table,
+                                                and UNLOGGED_SEQUENCE
+    pg_replslot                                 LOGICAL_SLOT. Physical slots are created again.
+    pg_wal                                      BACKUP, if it still needs WAL that a standby lacks
+    temporary relations and files, pg_notify,   None, because they end with their sessions, and so
+      pg_serial, pg_snapshots, pg_subtrans,     with any restart.
+      pg_dynshmem
+    pg_stat_tmp, pg_internal.init               None, because statistics and caches are rebuilt.
+
+A standby that lacks some WAL may also lack what a slot's consumer has received, or what a
+subscription has confirmed to its publisher. Those are SLOT_AT_RISK and SUBSCRIPTION.
 """
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
 from failoverd.core.facts.logical_slots import SlotFate, SlotOutcome
@@ -17,6 +30,9 @@ from failoverd.core.facts.storage import stored
 
 class UnreplicatedKind(enum.StrEnum):
     UNLOGGED_TABLE = "unlogged_table"
+    UNLOGGED_SEQUENCE = "unlogged_sequence"
+    UNLOGGED_FILE = "unlogged_file"
+    """The file of an unlogged table or sequence whose name is not known."""
     LOGICAL_SLOT = "logical_slot"
     """A permanent logical slot that the standby has not synchronized."""
     SLOT_AT_RISK = "slot_at_risk"
@@ -25,6 +41,28 @@ class UnreplicatedKind(enum.StrEnum):
     """A logical subscription that confirms changes to its publisher before a standby has them."""
     UNINSPECTED_DATABASE = "uninspected_database"
     """A database that could not be searched for unlogged tables."""
+    UNINSPECTED_DISK = "uninspected_disk"
+    """The files of a stopped server, if they could not be searched for unlogged data."""
+    BACKUP = "backup"
+    """A backup server or an archive that still needs WAL which the standby does not retain."""
+
+    @property
+    def check(self) -> str:
+        """The check that warns of this kind. Accepting its warning also accepts the loss."""
+        if self in (UnreplicatedKind.LOGICAL_SLOT, UnreplicatedKind.SLOT_AT_RISK):
+            return "slot_survival"
+        return "wal_consumers" if self is UnreplicatedKind.BACKUP else "unreplicated_data"
+
+
+UNLOGGED = frozenset({
+    UnreplicatedKind.UNLOGGED_TABLE, UnreplicatedKind.UNLOGGED_SEQUENCE,
+    UnreplicatedKind.UNLOGGED_FILE, UnreplicatedKind.UNINSPECTED_DATABASE,
+    UnreplicatedKind.UNINSPECTED_DISK,
+})  # fmt: skip
+"""The kinds that are unlogged data, or may be."""
+
+UNREAD = ("unread",)
+"""What a host reports instead of the unlogged files if it could not search for them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +91,36 @@ class Inventory:
 
     def without(self, kind: UnreplicatedKind) -> Inventory:
         return replace(self, objects=tuple(item for item in self.objects if item.kind is not kind))
+
+    def only(self, kinds: Collection[UnreplicatedKind]) -> Inventory:
+        objects = tuple(item for item in self.objects if item.kind in kinds)
+        has_tables = UnreplicatedKind.UNLOGGED_TABLE in kinds
+        return Inventory(objects, self.unlisted_tables if has_tables else 0)
+
+    def plus(self, objects: Iterable[Unreplicated]) -> Inventory:
+        return replace(self, objects=tuple(dict.fromkeys((*self.objects, *objects))))
+
+    def unaccepted(self, accepted_checks: Collection[str]) -> Inventory:
+        """Leave out the objects whose loss `accept_differences` accepts."""
+        return self.only([kind for kind in UnreplicatedKind if kind.check not in accepted_checks])
+
+    def with_unlogged(self, newer: Inventory) -> Inventory:
+        """Replace the unlogged data with that of a later inspection."""
+        return newer.only(UNLOGGED).plus(i for i in self.objects if i.kind not in UNLOGGED)
+
+    def with_files(self, files: tuple[str, ...] | None) -> Inventory:
+        """Correct the unlogged data by the files of the stopped server, unless those are None.
+
+        Only a running server can name the files, so the names that are known stand for them.
+        """
+        if files is None:
+            return self
+        named = self.only((UnreplicatedKind.UNLOGGED_TABLE, UnreplicatedKind.UNLOGGED_SEQUENCE))
+        if files and named.objects:
+            return self.with_unlogged(named)
+        kind = UnreplicatedKind.UNLOGGED_FILE
+        kind = UnreplicatedKind.UNINSPECTED_DISK if files == UNREAD else kind
+        return self.with_unlogged(Inventory(tuple(Unreplicated(kind, file) for file in files)))
 
     def with_slots(self, fates: Iterable[SlotFate]) -> Inventory:
         """Add the logical slots that a promotion harms, and remove those that it keeps."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from failoverd.core.facts.evidence import WalLoss
 from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
 from failoverd.text import listed, shell_word, sql_literal, visible
 
@@ -12,26 +13,38 @@ MOST_NAMED = 5
 
 _NOUNS = {
     UnreplicatedKind.UNLOGGED_TABLE: "unlogged table",
+    UnreplicatedKind.UNLOGGED_SEQUENCE: "unlogged sequence",
+    UnreplicatedKind.UNLOGGED_FILE: "file",
     UnreplicatedKind.LOGICAL_SLOT: "logical slot",
     UnreplicatedKind.SLOT_AT_RISK: "logical slot",
     UnreplicatedKind.SUBSCRIPTION: "subscription",
     UnreplicatedKind.UNINSPECTED_DATABASE: "database",
+    UnreplicatedKind.UNINSPECTED_DISK: "data directory",
+    UnreplicatedKind.BACKUP: "backup",
 }
 
 _EFFECTS = {
     UnreplicatedKind.UNLOGGED_TABLE: "a switchover or failover empties the {}",
+    UnreplicatedKind.UNLOGGED_SEQUENCE: "a switchover or failover resets the {}",
+    UnreplicatedKind.UNLOGGED_FILE: "a switchover or failover loses the unlogged data in the {}",
     UnreplicatedKind.LOGICAL_SLOT: "a switchover or failover drops the {}",
     UnreplicatedKind.SLOT_AT_RISK: "a failover that loses WAL can make the {} skip changes",
     UnreplicatedKind.SUBSCRIPTION: "a failover that loses WAL can make the {} skip changes",
     UnreplicatedKind.UNINSPECTED_DATABASE: "the {} could not be inspected for unlogged tables",
+    UnreplicatedKind.UNINSPECTED_DISK: "the data directory could not be searched for unlogged data",
+    UnreplicatedKind.BACKUP: "a switchover or failover leaves a gap in a backup",
 }
 
-_EXCEPTIONS = {
+_LOSSES = {
     UnreplicatedKind.UNLOGGED_TABLE: "the rows of the {}",
+    UnreplicatedKind.UNLOGGED_SEQUENCE: "the position of the {}",
+    UnreplicatedKind.UNLOGGED_FILE: "the unlogged data in the {}",
     UnreplicatedKind.LOGICAL_SLOT: "the {}",
     UnreplicatedKind.SLOT_AT_RISK: "possibly changes for the consumer of the {}",
     UnreplicatedKind.SUBSCRIPTION: "possibly changes received by the {}",
     UnreplicatedKind.UNINSPECTED_DATABASE: "any unlogged tables in the uninspected {}",
+    UnreplicatedKind.UNINSPECTED_DISK: "any unlogged data (the search for it failed)",
+    UnreplicatedKind.BACKUP: "WAL that a backup still needs",
 }
 
 LIST_UNLOGGED = "select oid::regclass from pg_class where relkind = 'r' and relpersistence = 'u'"
@@ -45,18 +58,22 @@ def effects_of(inventory: Inventory) -> list[str]:
     return [_EFFECTS[kind].format(names) for kind, names in _by_kind(inventory)]
 
 
-def exceptions_text(inventory: Inventory) -> str:
-    """List the objects, such as unlogged tables, that a promotion did not carry over.
-
-    Return "" if there are none.
-    """
-    return listed((_EXCEPTIONS[kind].format(names) for kind, names in _by_kind(inventory)), "")
+def losses_text(inventory: Inventory) -> str:
+    """List what these objects lose in a promotion, or return "" if there are none."""
+    return listed((_LOSSES[kind].format(names) for kind, names in _by_kind(inventory)), "")
 
 
-def qualified(loss: str, inventory: Inventory) -> str:
-    """Append the lost unreplicated objects, such as unlogged tables, to a data loss statement."""
-    exceptions = exceptions_text(inventory)
-    return f"{loss}, not counting {exceptions}" if exceptions else loss
+def qualified(sentence: str, inventory: Inventory, *, has_all_wal: bool) -> str:
+    """Extend a statement on lost WAL to the lost objects, so that it never says "no data"."""
+    if not inventory.objects:
+        return sentence
+    opening = "no WAL is lost, but" if has_all_wal else f"{sentence}, and"
+    return f"{opening} the new primary lacks {losses_text(inventory)}"
+
+
+def loss_sentence(loss: WalLoss, inventory: Inventory) -> str:
+    has_all_wal = loss.nothing and not (loss.synchronous_only or loss.unverified)
+    return qualified(loss.sentence, inventory, has_all_wal=has_all_wal)
 
 
 def _by_kind(inventory: Inventory) -> Iterator[tuple[UnreplicatedKind, str]]:
@@ -89,6 +106,15 @@ def repair(item: Unreplicated, primary: str) -> tuple[str, str]:
     match item.kind:
         case UnreplicatedKind.UNLOGGED_TABLE:
             return f"{label} is empty on {primary}. Load its rows again from their source.", ""
+        case UnreplicatedKind.UNLOGGED_SEQUENCE:
+            return f"{label} has started over on {primary}. Advance it with setval().", ""
+        case UnreplicatedKind.UNLOGGED_FILE | UnreplicatedKind.UNINSPECTED_DISK:
+            return (
+                f"Every unlogged table is empty on {primary}. List them in each database.",
+                psql_in("postgres", LIST_UNLOGGED),
+            )
+        case UnreplicatedKind.BACKUP:
+            return "A backup has a gap in its WAL. Take a new base backup.", ""
         case UnreplicatedKind.LOGICAL_SLOT:
             option = ", twophase => true" if item.two_phase else ""
             create = (

@@ -30,7 +30,7 @@ def shutdown_switchover(machine: Machine, now: Now, policy: Policy) -> Fencing |
     """Start a switchover if the host of the healthy primary is shutting down.
 
     The alternative is a failover a few seconds later, so the limits of a requested switchover do
-    not apply.
+    not apply. One that would lose unreplicated data does not start, or is aborted (rule 39).
     """
     report = machine.primary_report
     if not report.announces_shutdown or machine.hold:
@@ -41,7 +41,7 @@ def shutdown_switchover(machine: Machine, now: Now, policy: Policy) -> Fencing |
     if not report.host.look.ok or report.name not in machine.memory.calibrations:
         return None
     incident = new_incident(machine, Trigger.SWITCHOVER, machine.diagnosis)
-    incident = replace(incident, is_host_shutdown=True, lose_slots=True, force=True)
+    incident = replace(incident, is_host_shutdown=True, force=True)
     state = start_failover(incident, machine, now, policy)
     if not isinstance(state, Fencing):
         return None

@@ -14,73 +14,38 @@ consumer wait.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import replace
 
 from failoverd.core.facts.evidence import FenceProof, ProofKind, WalLoss
 from failoverd.core.facts.logical_slots import (
     SYNCHRONIZES_SINCE,
-    Obstacle,
     SlotCopy,
     SlotFate,
     SlotOutcome,
-    expected_obstacle,
-    fate_of,
     logical,
     obstacle_to,
 )
 from failoverd.core.facts.values import NodeName, Now
-from failoverd.core.failover.fence_proof import fence_again, go_back, is_valid
+from failoverd.core.failover.fence_proof import fence_again, is_valid
 from failoverd.core.failover.incident_elections import is_disk_readable
-from failoverd.core.failover.slot_fates import has_other_copy_failed, slot_fates
+from failoverd.core.failover.slot_fates import has_other_copy_failed
 from failoverd.core.policy import Policy
 from failoverd.core.state import results
 from failoverd.core.state.effects import Fence
-from failoverd.core.state.events import Event, Replied, Trigger
+from failoverd.core.state.events import Event, Replied
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import (
-    BlockReason,
     Electing,
     Fencing,
     Promoting,
-    Reverting,
     Salvaging,
 )
-from failoverd.text import listed
-
-
-def why_slots_forbid(machine: Machine, node: NodeName, policy: Policy) -> str:
-    """Return why a switchover to this standby needs `--lose-slots`, or "" if it does not."""
-    if not policy.keeps_slots:
-        return ""
-    memory, view, salvages = machine.memory, machine.view, policy.salvages_slots
-    fates = (
-        fate_of(slot, expected_obstacle(slot, node, view, memory.version, salvages=salvages))
-        for slot in logical(memory.slots)
-    )
-    return _refusal(node, fates)
-
-
-def _refusal(node: NodeName, fates: Iterable[SlotFate]) -> str:
-    lost_anyway = (Obstacle.INVALID.value, Obstacle.GONE.value, Obstacle.DROPPED.value)
-    lost = [f for f in fates if f.outcome is SlotOutcome.LOST and f.why not in lost_anyway]
-    if not lost:
-        return ""
-    noun = "slots" if len(lost) > 1 else "slot"
-    names = listed(
-        f"{listed(fate.name for fate in lost if fate.why == why)} ({why})"
-        for why in dict.fromkeys(fate.why for fate in lost)
-    )
-    return f"{node} would lack the logical {noun} {names}. To accept that, add --lose-slots"
 
 
 def before_promotion(
     state: Salvaging, promoting: Promoting, machine: Machine, policy: Policy
-) -> Salvaging | Promoting | Reverting:
-    """Copy the slots if that is due. Undo a switchover, but never a failover, that loses one.
-
-    A switchover is a failover once the old primary had to be fenced by other means than a stop.
-    """
+) -> Salvaging | Promoting:
+    """Copy the slots if that is due, or else go on to the promotion."""
     incident = machine.incident
     if not policy.keeps_slots or incident is None:
         return promoting
@@ -90,13 +55,7 @@ def before_promotion(
         return Salvaging(
             proof, copy.node, copy.end.end, promoting.loss, proof.node, attempt=attempt, slots=copy
         )
-    why = _refusal(promoting.candidate, slot_fates(replace(machine, state=promoting)))
-    is_planned = (
-        incident.trigger is Trigger.SWITCHOVER and promoting.proof.kind is ProofKind.STOPPED
-    )
-    if not why or not is_planned or incident.lose_slots:
-        return promoting
-    return replace(go_back(promoting.proof, BlockReason.NO_CANDIDATE, why, machine), then=None)
+    return promoting
 
 
 def _copy_to_make(promoting: Promoting, machine: Machine, policy: Policy) -> SlotCopy | None:

@@ -19,6 +19,7 @@ from failoverd.core.failover.election import Election
 from failoverd.core.failover.eligibility import READ_ONLY, stays_read_only
 from failoverd.core.failover.incident_elections import trial_election
 from failoverd.core.failover.kept_wal import observed_keeper
+from failoverd.core.failover.planned_loss import loss_after_stop, must_keep_everything
 from failoverd.core.failover.stalled_primary import was_repeated, with_stall_terms
 from failoverd.core.failover.sync_setting import would_wait_without
 from failoverd.core.policy import CooldownMode, Policy
@@ -66,6 +67,7 @@ def start_failover(
     primary = machine.memory.primary
     assert primary is not None
     incident = with_stall_terms(incident, machine, policy)
+    incident = _preferring_lossless_standbys(incident, machine, policy)
     refused = _block_automatic_failover(incident, machine, now, policy)
     election = trial_election(incident, machine, policy)
     # If no standby could take over, report that instead of a limit: lifting it would not help.
@@ -81,12 +83,33 @@ def start_failover(
         return block(BlockReason.NO_CANDIDATE, election.sentence, now, advice)
     if why := _why_await_boot(incident, machine, election.candidate, policy):
         return block(BlockReason.NO_CANDIDATE, why, now)
+    if lost := _unaccepted_loss(incident, machine, election.candidate, policy):
+        return block(BlockReason.LOSS_TOO_LARGE, f"a failover would lose {lost}", now)
     mode = stop_mode(incident)
     stopped = how_it_stopped(machine.primary_report, incident.diagnosis, machine.memory)
     why = f"{stopped or describe(primary, incident.diagnosis)}; {election.sentence}"
     return Fencing(
         incident, primary, mode, machine.standbys(policy), why, wal_from=election.position
     )
+
+
+def _unaccepted_loss(incident: Incident, machine: Machine, node: NodeName, policy: Policy) -> str:
+    """List what an automatic promotion after a planned stop would lose (rule 39), or return ""."""
+    is_bound = incident.is_automatic and must_keep_everything(incident, machine)
+    return loss_after_stop(machine, node, policy) if is_bound else ""
+
+
+def _preferring_lossless_standbys(incident: Incident, machine: Machine, policy: Policy) -> Incident:
+    """Pass over the standbys that would lose something, if another one can take over."""
+    lacking = {
+        node: f"would lack {lost}"
+        for node in machine.standbys(policy)
+        if (lost := _unaccepted_loss(incident, machine, node, policy))
+    }
+    if not lacking:
+        return incident
+    preferring = replace(incident, unfit={**incident.unfit, **lacking})
+    return preferring if trial_election(preferring, machine, policy).candidate else incident
 
 
 def _why_await_boot(

@@ -13,7 +13,7 @@ from failoverd.core.facts.logical_slots import (
     logical,
     obstacle_to,
 )
-from failoverd.core.facts.unreplicated import Inventory
+from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
 from failoverd.core.facts.values import NodeName
 from failoverd.core.state.effects import MaintainSlots
 from failoverd.core.state.events import Trigger
@@ -99,7 +99,9 @@ def is_dropping_held_slots(machine: Machine) -> bool:
 
 def left_behind(machine: Machine) -> Inventory:
     """Return the objects, such as unlogged tables, that lose data in the current promotion."""
-    inventory = machine.memory.inventory.with_slots(slot_fates(machine))
+    state = _promotion(machine)
+    inventory = machine.memory.inventory.with_files(state.proof.unlogged_files if state else None)
+    inventory = inventory.without(UnreplicatedKind.UNINSPECTED_DISK).with_slots(slot_fates(machine))
     return inventory.affected(has_all_wal=_promotes_with_all_wal(machine))
 
 

@@ -27,6 +27,7 @@ from failoverd.core.state.states import (
     Electing,
     Fencing,
     Paused,
+    Preparation,
     Promoting,
     Reverting,
     Salvaging,
@@ -52,6 +53,13 @@ def enter_state(before: Machine, state: State, now: Now) -> Machine:
         # A block would disarm the dead-man switch, which the failover that follows may need.
         state = replace(state, restart=False, then=None)
     after = replace(after, state=state)
+    was_preparing = getattr(before.state, "preparation", None) is Preparation.CHECKPOINT
+    if isinstance(state, Fencing) and was_preparing:
+        after = replace(after, incident=state.incident)  # Its checkpoint can rule out a standby.
+    if isinstance(state, Reverting) and (stop := after.memory.planned_stop) is not None:
+        # Another attempt during the same stop would end in the same way.
+        stop = stop.plus(state.avoided_loss.objects)
+        after = replace(after, memory=replace(after.memory, planned_stop=stop))
     is_retry = getattr(state, "attempt", 0) != getattr(before.state, "attempt", 0)
     if type(state) is type(before.state) and not is_retry and not isinstance(state, Starting):
         return after

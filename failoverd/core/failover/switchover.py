@@ -14,6 +14,7 @@ from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis, describe, diagno
 from failoverd.core.diagnosis.replay import backlog_bytes
 from failoverd.core.diagnosis.streaming import streams_directly
 from failoverd.core.facts.cluster import Outcome
+from failoverd.core.facts.unreplicated_text import losses_text
 from failoverd.core.facts.values import NodeName, Now, WallTime
 from failoverd.core.failover.election import Election, elect
 from failoverd.core.failover.election_terms import ElectionTerms, wal_sources
@@ -23,8 +24,15 @@ from failoverd.core.failover.eligibility import (
     stays_read_only,
     why_unfit,
 )
+from failoverd.core.failover.fence_proof import go_back
 from failoverd.core.failover.incident_elections import trial_election
-from failoverd.core.failover.logical_slots import why_slots_forbid
+from failoverd.core.failover.planned_loss import (
+    backup_loss,
+    loss_at_promotion,
+    unlogged_loss,
+    why_slots_forbid,
+    why_switchover_loses,
+)
 from failoverd.core.failover.preconditions import incident_by_order, start_failover
 from failoverd.core.failover.redirection import (
     PAUSE_AGAIN_S,
@@ -336,9 +344,10 @@ def after_preparation(
     may_go_on = diagnosis in FINE or (state.incident.is_host_shutdown and diagnosis in SLOW)
     match event:
         case Replied(effect=Checkpoint(), result=Checkpointed(lacking_wal=lacking)):
-            if why := _why_consumers_forbid(state, dict(lacking), machine, policy):
-                return _abort(state, why)
-            state = replace(state, preparation=states.Preparation.PAUSE)
+            inspected = _after_inspection(state, dict(lacking), machine, policy)
+            if isinstance(inspected, states.Reverting):
+                return inspected
+            state = inspected
         case Replied(effect=Checkpoint()) if state.incident.is_host_shutdown:
             state = replace(state, preparation=states.Preparation.PAUSE)
         case Replied(effect=Checkpoint(), result=EffectFailed() as failed):
@@ -360,12 +369,10 @@ def after_preparation(
 
 
 def successors_to_verify(state: states.Fencing, policy: Policy) -> tuple[NodeName, ...]:
-    """Return the standbys that a switchover may promote, or none if it has no time for consumers.
+    """Return the standbys that a switchover may promote.
 
     The result ignores the latest probes, because a change would start the checkpoint again.
     """
-    if state.incident.is_host_shutdown:
-        return ()
     if state.incident.wanted is not None:
         return (state.incident.wanted,)
     return tuple(
@@ -373,23 +380,45 @@ def successors_to_verify(state: states.Fencing, policy: Policy) -> tuple[NodeNam
     )
 
 
-def _why_consumers_forbid(
+def _after_inspection(
     state: states.Fencing, lacking: Mapping[NodeName, str], machine: Machine, policy: Policy
-) -> str:
-    """Return why the promotion could leave a backup with a gap that nobody accepted, or ""."""
-    if not lacking or state.incident.lose_slots:
-        return ""
+) -> states.Fencing | states.Reverting:
+    """Abort the switchover if its checkpoint has found a loss that nobody accepted (rule 39)."""
+    incident, state = state.incident, replace(state, preparation=states.Preparation.PAUSE)
+    if incident.lose_slots:
+        return state
+    if (unlogged := unlogged_loss(machine.memory.inventory, policy)).objects:
+        why = why_switchover_loses(unlogged)
+        why = f"it would lose {losses_text(unlogged)}" if incident.is_host_shutdown else why
+        return replace(_abort(state, why), avoided_loss=unlogged)
+    if not backup_loss(lacking, policy).objects:
+        return state
+    if incident.is_host_shutdown:
+        return _without_backup_gap(state, lacking, machine, policy)
     successors = successors_to_verify(state, policy)
     eligible = [node for node in successors if _elect(machine, node, policy).candidate == node]
     reasons = [lacking[node] for node in eligible if node in lacking]
     if not reasons:
-        return ""
+        return state
     others = [node for node in eligible if node not in lacking]
     choice = f" To avoid the gap, add --to {others[0]}." if others else ""
-    return (
+    return _abort(
+        state,
         f"{'; '.join(reasons)}.{choice or ' Let it catch up first.'} To accept a gap in the backup,"
-        " add --lose-slots"
+        " add --lose-slots",
     )
+
+
+def _without_backup_gap(
+    state: states.Fencing, lacking: Mapping[NodeName, str], machine: Machine, policy: Policy
+) -> states.Fencing | states.Reverting:
+    """Let a shutdown hand over only to a standby that retains the WAL for every backup."""
+    unfit = dict.fromkeys(lacking, "would leave a backup with a gap")
+    incident = replace(state.incident, unfit={**state.incident.unfit, **unfit})
+    if trial_election(incident, machine, policy).candidate:
+        return replace(state, incident=incident)
+    aborted = _abort(state, "; ".join(lacking.values()))
+    return replace(aborted, avoided_loss=backup_loss(lacking, policy))
 
 
 def _new_obstacles(incident: states.Incident, machine: Machine, policy: Policy) -> tuple[str, ...]:
@@ -403,6 +432,18 @@ def _new_obstacles(incident: states.Incident, machine: Machine, policy: Policy) 
 def _responded_recently(machine: Machine, policy: Policy) -> bool:
     heard_at, probed_at = machine.memory.last_alive_at, machine.primary_report.began_at
     return heard_at is not None and probed_at - heard_at <= policy.threshold_s
+
+
+def undo_for_loss(
+    promoting: states.Promoting, machine: Machine, policy: Policy
+) -> states.Reverting | None:
+    """Undo planned work just before a promotion that would lose something (rule 39)."""
+    if (loss := loss_at_promotion(promoting, machine, policy)) is None or not machine.incident:
+        return None
+    lost, why = loss
+    undone = go_back(promoting.proof, states.BlockReason.LOSS_TOO_LARGE, why, machine)
+    then = None if machine.incident.trigger is Trigger.SWITCHOVER else undone.then
+    return replace(undone, then=then, avoided_loss=lost)
 
 
 def must_go_back(state: states.Fencing, failed: EffectFailed, machine: Machine) -> bool:

@@ -5,7 +5,13 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 
-from failoverd.core.diagnosis.consumer_slots import consumer_slots, is_consumer_slot, retaining_slot
+from failoverd.core.diagnosis.consumer_slots import (
+    SEGMENT_BYTES,
+    consumer_slots,
+    is_consumer_slot,
+    retaining_slot,
+    unretained_consumers,
+)
 from failoverd.core.facts.cluster import Slot
 from failoverd.core.facts.logical_slots import LOST
 from failoverd.core.facts.values import NodeName
@@ -32,8 +38,6 @@ CONSUMER_BEHIND = caution(
 CONSUMER_LOST = hazard("wal_consumers", "A backup server or other consumer has lost WAL.")
 CONSUMER_LOSING = hazard("wal_consumers", "A backup server or other consumer is about to lose WAL.")
 
-SEGMENT_BYTES = 16 * 2**20
-
 
 def wal_consumers(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """The node retains the WAL that [backup servers](backups.md) have yet to receive."""
@@ -50,15 +54,11 @@ def wal_consumers(survey: Survey, node: NodeName, server: ServerReadiness) -> Ch
     if not (slots and standby.streams and primary.written_lsn and standby.received_lsn):
         return None
     own = retaining_slot(standby)
-    kept_bytes = primary.written_lsn - standby.received_lsn + ((own and own.retained_bytes) or 0)
-    # A consumer that keeps up still confirms only complete segments.
-    margin_bytes = 2 * int(server.settings.get("wal_segment_size") or SEGMENT_BYTES)
-    host = survey.found.hosts.get(node)
+    segment_bytes = int(server.settings.get("wal_segment_size") or SEGMENT_BYTES)
+    host, nodes = survey.found.hosts.get(node), survey.policy.nodes
     problems: list[Check] = []
-    for slot in slots:
+    for slot in unretained_consumers(primary, standby, survey.memory, nodes, segment_bytes):
         behind_bytes = slot.retained_bytes or 0
-        if behind_bytes <= kept_bytes + margin_bytes:
-            continue
         message = (
             f"the consumer of the slot {slot.name} is {size(behind_bytes)} behind, and this standby"
             " does not retain all of that WAL: a failover could leave it with a gap"

@@ -129,8 +129,8 @@ HARMFUL_DIFFERENCE = hazard(
 RISKY_DIFFERENCE = caution("risky_differences", "Other differences are not known to do harm.")
 UNREPLICATED = caution(
     "unreplicated_data",
-    "Unlogged tables and asynchronous subscriptions are taken to be your choice. The check"
-    " `slot_survival` decides for logical slots.",
+    "Unlogged data is taken to be your choice, and planned work keeps it. The check `slot_survival`"
+    " decides for logical slots.",
 )
 SLOT_WOULD_BE_LOST = hazard("slot_survival", "A failover would lose a logical slot.")
 SLOT_PARTLY_KEPT = caution(

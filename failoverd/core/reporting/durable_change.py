@@ -58,6 +58,8 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "lacking_data": "which standbys lack table data",
     "other_collations": "which standbys have another collation",
     "inventory": "which data is not replicated",
+    "planned_stop": "whether the primary was shut down",
+    "losses": "what a change of primary has lost",
     "forked": "which nodes have WAL that conflicts with the primary's",
     "promoted_nodes": "which nodes someone else has promoted",
     "unaccounted_nodes": "which nodes may have commits that the primary lacks",

@@ -23,6 +23,8 @@ from failoverd.core.failover.crash_restart_safety import (
     why_not_restart,
     why_unseen,
 )
+from failoverd.core.failover.incident_elections import trial_election
+from failoverd.core.failover.planned_loss import loss_after_stop
 from failoverd.core.policy import OnCrash
 from failoverd.core.reporting.lock_wait import lock_wait_text
 from failoverd.core.reporting.next_steps import Action, NextStep
@@ -35,7 +37,12 @@ from failoverd.core.reporting.survivor_steps import (
     repair_ssh,
     start_repaired,
 )
-from failoverd.core.reporting.takeover_steps import best_takeover, exceeds_limits, plain_takeover
+from failoverd.core.reporting.takeover_steps import (
+    KEEPS_DATA,
+    best_takeover,
+    exceeds_limits,
+    plain_takeover,
+)
 from failoverd.core.reporting.waiting_commit_steps import with_receivers
 from failoverd.core.state import events
 from failoverd.core.state.states import Blocked, Suspect
@@ -193,6 +200,8 @@ def primary_restarted(plan: StepPlan) -> StepPlan:
     if not (has_failed or why_not_restart(machine, primary, plan.policy) or needs_command):
         return with_receivers(plan, primary) if plan.steps else plan
     takeover = best_takeover(plan) if has_failed else plain_takeover(plan)
+    if takeover is not None and not has_failed and (kept := _started_for_its_data(plan, takeover)):
+        return kept
     if takeover is not None and is_hopeless and takeover.obstacle:
         takeover = replace(takeover, obstacle=f"{primary} does not start, and {takeover.obstacle}")
         takeover = None if _is_as_easy_to_repair(facts, takeover) else takeover
@@ -207,6 +216,24 @@ def primary_restarted(plan: StepPlan) -> StepPlan:
         plan = start_repaired(plan, primary, facts)
     risk = f"This loses any commits that are missing from the disk of {primary}."
     return started_again(plan, risk)
+
+
+def _started_for_its_data(plan: StepPlan, takeover: StepPlan) -> StepPlan | None:
+    """Offer the start of a stopped primary before a takeover that loses data (rule 39)."""
+    machine, candidate = plan.machine, trial_election(None, plan.machine, plan.policy).candidate
+    lost = loss_after_stop(machine, candidate, plan.policy)
+    orders = takeover.steps[len(plan.steps) :]
+    if not (lost and orders) or machine.memory.shut_down_primary is not None:
+        return None  # A host that is shutting down starts nothing.
+    started = started_again(replace(plan, obstacle=plan.obstacle or KEEPS_DATA))
+    otherwise = f"To promote {candidate} instead, and lose {lost}: {orders[0].command}"
+    steps = (
+        replace(step, detail=f"{step.detail} {otherwise}".lstrip())
+        if isinstance(step.event, events.OperatorUnfences)
+        else step
+        for step in started.steps
+    )
+    return replace(started, steps=tuple(steps))
 
 
 def _is_unproven(plan: StepPlan) -> bool:

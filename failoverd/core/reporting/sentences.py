@@ -56,7 +56,7 @@ def state_change_message(before: Machine, after: Machine, election: Election | N
             stated = stated_loss(after, state.loss)
             is_lossless = stated.nothing and not stated.synchronous_only
             loss = "No data is lost" if is_lossless else capital(stated.sentence)
-            loss = qualified(loss, left_behind(after))
+            loss = capital(qualified(loss, left_behind(after), has_all_wal=is_lossless))
             is_adopted = after.incident is not None and after.incident.adopted == state.candidate
             action = "Adopting" if is_adopted else "Promoting"
             return Message(f"{action} {state.candidate}.", f"{loss}.")

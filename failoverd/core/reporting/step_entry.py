@@ -15,8 +15,9 @@ from failoverd.core.facts.values import Instant, NodeName
 from failoverd.core.failover.adoption import had_recovery_target, promoted_node
 from failoverd.core.failover.guarantee_holders import guarantee_holders, guarantees_to_honor
 from failoverd.core.failover.kept_wal import frozen_keeper
-from failoverd.core.failover.slot_fates import left_behind, slot_fates
+from failoverd.core.failover.slot_fates import slot_fates
 from failoverd.core.policy import Policy
+from failoverd.core.reconcile.losses import loss_of_change
 from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.change_table import Change, StepFacts
 from failoverd.core.reporting.changes import as_judged, was_restarted_while_away
@@ -91,7 +92,7 @@ def build_entry(step: StepFacts, kind: EntryKind, changes: Sequence[Change]) -> 
         observations=_observation_lines(before, after),
         old_primary=_old_primary(before, after, outcome),
         old_primary_hold=hold_of(after, before.memory.primary) if succeeded else None,
-        left_behind=left_behind(before) if succeeded else Inventory(),
+        left_behind=_lost_objects(before, result, after),
         slot_fates=slot_fates(before) if succeeded else (),
         owed_targets=tuple(after.targets_to_redirect) if succeeded else (),
         archive_note="" if promoted is None else promoted.archive_note,
@@ -132,6 +133,14 @@ def build_entry(step: StepFacts, kind: EntryKind, changes: Sequence[Change]) -> 
     if was_restarted_while_away(before, after) and not entry.adopted:
         return _with_unseen_outage(entry, before, after)
     return replace(entry, down_s_ago=0.0) if _was_restarted_unseen(before, after) else entry
+
+
+def _lost_objects(before: Machine, result: results.Result | None, after: Machine) -> Inventory:
+    """Return what a change of primary has lost, or what the new primary has named afterwards."""
+    if isinstance(result, results.PrimaryPrepared):
+        return result.emptied or Inventory()
+    loss = loss_of_change(before, after)
+    return Inventory() if loss is None else loss.objects
 
 
 def _promoted_node(after: Machine, outcome: IncidentOutcome | None) -> NodeName | None:

@@ -8,7 +8,7 @@ from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis
 from failoverd.core.diagnosis.memory import Outage
 from failoverd.core.facts.cluster import SyncBypass
 from failoverd.core.facts.evidence import WalLoss
-from failoverd.core.facts.unreplicated_text import qualified
+from failoverd.core.facts.unreplicated_text import loss_sentence
 from failoverd.core.facts.values import Epoch, NodeName
 from failoverd.core.failover import salvage
 from failoverd.core.failover.election import Election
@@ -142,7 +142,7 @@ def loss_of(before: Machine, after: Machine) -> WalLoss | None:
     if (loss := _wal_loss_of(before, after)) is None:
         return None
     loss = stated_loss(before, loss)
-    return replace(loss, sentence=qualified(loss.sentence, left_behind(before)))
+    return replace(loss, sentence=loss_sentence(loss, left_behind(before)))
 
 
 def bypasses_of(before: Machine, after: Machine) -> tuple[SyncBypass, ...]:

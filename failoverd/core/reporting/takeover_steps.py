@@ -22,6 +22,7 @@ from failoverd.core.failover.eligibility import OTHER_COLLATION, why_unfit
 from failoverd.core.failover.incident_elections import trial_election
 from failoverd.core.failover.kept_wal import observed_keeper
 from failoverd.core.failover.loss_estimate import size_to_accept
+from failoverd.core.failover.planned_loss import loss_after_stop
 from failoverd.core.failover.power_off import why_not_power_off
 from failoverd.core.failover.preconditions import (
     FAILOVER_BACKOFF,
@@ -53,6 +54,7 @@ _RATE_LIMITS = {
     BlockReason.TOO_MANY_FAILOVERS: "the daily failover limit is reached",
 }
 _AFTER_ELECTION = (BlockReason.NO_CANDIDATE, BlockReason.LOSS_TOO_LARGE, BlockReason.NO_FENCE_PROOF)
+KEEPS_DATA = "a failover would lose data"
 _CHECKED = "checked by hand"
 """The `--reason` of a suggested confirmation."""
 _FALLBACK = "If that is not possible, shut that host down."
@@ -349,6 +351,8 @@ def _why_by_order(plan: StepPlan, command: events.OperatorFailover) -> str:
         return "a failover could lose more than its limits allow"
     if policy.mode is not Mode.AUTOMATIC:
         return f"failover.mode is {policy.mode}"
+    if loss_after_stop(machine, trial_election(None, machine, policy).candidate, policy):
+        return KEEPS_DATA
     if not machine.memory.seen_healthy:
         return f"failoverd has never seen {plan.primary} healthy"
     if trial_election(None, machine, policy).candidate is None and policy.site_of(plan.primary):
@@ -433,7 +437,9 @@ def _risk(plan: StepPlan, election: Election, *, overrules: bool = False) -> str
     """Say what the promotion of the elected standby can lose or damage."""
     unfit = "" if election.candidate is None else _unfit_risk(plan, election.candidate)
     is_said = any(step.risk == unfit for step in plan.steps)
-    return f"{'' if is_said else unfit} {_loss_risk(plan, election, overrules=overrules)}".strip()
+    lost = loss_after_stop(plan.machine, election.candidate, plan.policy)
+    risks = ["" if is_said else unfit, lost and f"This loses {lost}."]
+    return " ".join(filter(None, [*risks, _loss_risk(plan, election, overrules=overrules)]))
 
 
 def _unfit_risk(plan: StepPlan, node: NodeName) -> str:
@@ -457,7 +463,7 @@ def _loss_risk(plan: StepPlan, election: Election, *, overrules: bool) -> str:
         return f"This loses the commits that only {primary} or the keeper has{_amount(election)}."
     has_disk = plan.machine.primary_report.host.look.ok and survives(plan.machine, primary)
     if has_disk and plan.policy.salvage and not does_not_restart(plan.machine, primary):
-        return f"This loses nothing unless the WAL on the disk of {primary} cannot be read."
+        return f"This loses no commit unless the WAL on the disk of {primary} cannot be read."
     return f"This loses any commits that only {primary} has{_amount(election)}."
 
 

@@ -161,6 +161,8 @@ def _without_limits(plan: StepPlan) -> StepPlan:
         plan = _offered(plan, "Let commits wait for replication again.", strict) or plan
     codes = {rule.code for rule in blocking_rules(plan.machine, plan.now, plan.policy)}
     command = events.OperatorAcknowledges("")
+    if any(loss.is_known for loss in plan.machine.memory.losses):
+        return plan.run("", "Once you have dealt with the lost data, clear the warning.", command)
     if plan.machine.memory.archive_gaps:
         summary = "Once the archive is complete, or you have a new base backup, clear the warning."
         return plan.run("", summary, command)

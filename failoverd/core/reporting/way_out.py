@@ -106,7 +106,9 @@ def way_out(machine: Machine, now: Now, policy: Policy, *, commits_hang: bool = 
 
 def _with_boot_first(way: WayOut, machine: Machine) -> WayOut:
     """Point out that a primary whose host was shut down probably needs none of the steps."""
-    node = machine.memory.shut_down_primary
+    memory = machine.memory
+    is_off = memory.planned_stop is not None and not machine.primary_report.host.look.ok
+    node = memory.primary if is_off else memory.shut_down_primary
     if node is None or not way.steps or machine.promotion_requested or machine.writers:
         return way
     if any((step.action, step.node) == (Action.BRING_BACK, node) for step in way.steps):

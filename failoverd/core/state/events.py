@@ -264,6 +264,8 @@ class OperatorRestarts(ByOperator):
 
     The daemon collects this from the hosts before it evaluates the command.
     """
+    inventory: Inventory | None = stored(None, added=True)
+    """The primary's unreplicated objects, which the daemon collects too, or None if that failed."""
 
 
 class OperatorCancelsRestart(ByOperator):

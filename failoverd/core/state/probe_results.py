@@ -10,6 +10,7 @@ from failoverd.core.diagnosis.impostors import detect_impostor
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.diagnosis.observation import observe
 from failoverd.core.diagnosis.outage import track_outage
+from failoverd.core.diagnosis.planned_stop import track_planned_stop
 from failoverd.core.diagnosis.restored_primary import Jobs, detect_forks, detect_other_restores
 from failoverd.core.diagnosis.restores import track_wal
 from failoverd.core.facts.cluster import ClusterView
@@ -45,6 +46,8 @@ def with_view(machine: Machine, event: Event, policy: Policy) -> Machine:
     if event.other_collations is not None and machine.incident is None:
         memory = replace(memory, other_collations=event.other_collations)
     report = None if memory.primary is None else view.report(memory.primary)
+    if report is not None and machine.incident is None:
+        memory = track_planned_stop(memory, report)
     if report is not None and report.round > 0:
         stall = track_commit_stall(PrimaryView(view, memory, policy))
         memory = memory if stall is memory.commit_stall else replace(memory, commit_stall=stall)

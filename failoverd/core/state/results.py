@@ -249,6 +249,8 @@ class PrimaryPrepared(Answer):
 
     archive_gap: str = stored("", added=True)
     """What the WAL archive lacks or may lack after the change of primary, if anything."""
+    emptied: Inventory | None = stored(None, added=True)
+    """The unlogged relations that the promotion has reset, if they had to be looked up."""
 
 
 class DeadManDisarmed(Answer): ...

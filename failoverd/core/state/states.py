@@ -16,6 +16,7 @@ from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.evidence import FenceProof, Frozen, WalEnd, WalLoss
 from failoverd.core.facts.logical_slots import SlotCopy
 from failoverd.core.facts.storage import stored
+from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.values import Epoch, Instant, Lsn, NodeName, TargetName, Timeline
 from failoverd.core.state.effects import StopMode
 from failoverd.core.state.events import Trigger
@@ -66,7 +67,7 @@ class Incident:
     The option allows this failover to promote a standby that may lack synchronous commits.
     """
     lose_slots: bool = stored(False, added=True)
-    """Whether a switchover may lose logical slots despite `logical_slots: keep`."""
+    """Whether planned work may lose data that replication does not carry (rule 39)."""
     slot_copies: tuple[SlotCopy, ...] = stored((), added=True)
     is_site_confirmed: bool = stored(False, added=True)
     """Whether an operator has confirmed the fence of a primary that has a site."""
@@ -77,7 +78,10 @@ class Incident:
     is_forced: bool = stored(False, added=True)
     """Whether the primary is killed even if it responds, without relying on its disk (rule 36)."""
     unfit: Mapping[NodeName, str] = stored(factory=dict[NodeName, str], added=True)
-    """The standbys that had the stalled primary's trouble too, each with the reason."""
+    """The standbys that an automatic failover passes over, each with the reason.
+
+    They had the stalled primary's trouble too, or would lose data after a planned stop.
+    """
     adopted: NodeName | None = stored(None, added=True)
     """The candidate, if someone else had promoted it."""
 
@@ -297,6 +301,8 @@ class Reverting:
     """Why the last attempt to start the old primary failed, with the error from its log."""
     has_pause_failed: bool = stored(False, added=True)
     """Whether a switchover is undone because a proxy could not pause its clients."""
+    avoided_loss: Inventory = stored(factory=Inventory, added=True)
+    """What planned work would have lost, if it is undone for that reason."""
 
     @property
     def stays_down(self) -> bool:

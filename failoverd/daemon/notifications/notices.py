@@ -34,7 +34,7 @@ from failoverd.observability.ongoing_problems import KeeperWatch, Ongoing
 from failoverd.observability.problems.problem import Kind, Level
 from failoverd.observability.step_lines import for_cluster, step_document, step_lines
 from failoverd.observability.verdict import LASTING_S
-from failoverd.text import as_sentence, capital, on_one_line
+from failoverd.text import as_sentence, capital, listed, on_one_line
 
 
 class NoticeKind(enum.StrEnum):
@@ -112,6 +112,9 @@ class StepNotices:
         incident = summary(self._cluster, number, self._records)
         known = self.comparisons.get(NodeName(incident["new_primary"] or ""))
         incident["missing_data"] = "" if known is None else known.missing_data
+        incident["not_replicated"] = listed(
+            filter(None, [incident["missing_data"], incident["not_replicated"]]), ""
+        )
         return account(incident)
 
     def _with_way_out(

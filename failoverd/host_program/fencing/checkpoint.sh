@@ -1,6 +1,6 @@
 # Run a checkpoint and wait for the archiver while applications can still write, so that the clean
 # shutdown that follows is short. Stop waiting if the archiver makes no progress for 15 s; the new
-# primary archives the rest. A host that is shutting down has time only for the checkpoint.
+# primary archives the rest. A host that is shutting down has no time to wait for it.
 verb_checkpoint_now() {
 	is_number "$FD_seconds" || cannot "the argument seconds is not a number"
 	may_act
@@ -16,6 +16,7 @@ verb_checkpoint_now() {
 	[ "$checkpoint_status" = 0 ] ||
 		not_done not_done "the checkpoint did not complete within $FD_seconds s: $(complaint "$output")"
 	if is_host_shutting_down; then
+		say_databases 15 unlogged
 		say unarchived "$(count_unarchived)" shutting_down yes
 		finish 0 made ""
 	fi
@@ -29,7 +30,7 @@ verb_checkpoint_now() {
 		[ "$left" -ge "$least" ] || least=$left patience=$((NOW + 1500))
 	done
 	say unarchived "$left"
-	say_databases 5
+	say_databases 15 unlogged
 	finish 0 made ""
 }
 

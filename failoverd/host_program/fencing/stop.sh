@@ -88,7 +88,9 @@ verb_stop() {
 		facts
 		not_done not_stopped "some server processes are still running after SIGKILL"
 	fi
-	say_wal_beside | say_stopped # run both concurrently
+	# A failover does not depend on the unlogged files, so it hardly waits for them.
+	if [ "$CONTROL_STATE" = 'shut down' ]; then search_seconds=5; else search_seconds=0.5; fi
+	say_wal_beside | { say_unlogged_files "$search_seconds" && cat; } | say_stopped # run all concurrently
 	exit
 }
 

@@ -199,6 +199,7 @@ verb_status() {
 	facts
 	say_own_timeline
 	[ -n "$PROCESSES" ] || say_if_half_overwritten
+	[ "$PROCESSES$CONTROL_STATE:$GUARD" != 'shut down:none' ] || say_unlogged_files 2
 	say_if_archive
 	say_dead_man
 	[ -z "$FD_explain_silence" ] || say_why_silent

@@ -1,17 +1,38 @@
-# say_databases SECONDS: inspect up to 200 databases, with one connection each. Changes nothing.
+# say_databases SECONDS [SCOPE]: inspect up to 200 databases, with one connection each. Changes nothing.
 #
-# inventory=JSON                    on a primary: its databases, its logical slots that are not
-#                                   failover slots, and its subscriptions that do not wait for a standby
-# unlogged=[DATABASE, NAMES, COUNT] on a primary: one line for each database that was inspected
+# inventory=JSON                    on a primary: its databases that have unlogged relations, its
+#                                   logical slots that are not failover slots, and its subscriptions
+#                                   that do not wait for a standby
+# unlogged=[DATABASE, TABLES, COUNT, SEQUENCES]
+#                                   on a primary: the unlogged relations that hold data, in one line
+#                                   for each database that was inspected
 # missing_extension=DATABASE.NAME   an installed extension whose files this host lacks
 # database_count=COUNT              followed by one line `inspected=` for each database that was
+#
+# The scope `unlogged` skips the databases without unlogged relations. So does `emptied`, which is
+# for a new primary: it lists the relations whose files are in FD_pages, or else all of them.
+#
+# A table that is locked or larger than 1 MB counts as holding data. The others are read, with their
+# TOAST tables, which also sets the hint bits that unlogged_files.sh relies on.
 say_databases() {
+	if forks=$(cd "$FD_data_dir" && list_init_forks) 2>/dev/null; then
+		oids=0
+		for fork in $forks; do
+			fork=${fork%/*}
+			[ "${oids##*,}" = "${fork##*/}" ] || oids=$oids,${fork##*/}
+		done
+		has_unlogged="oid in ($oids)"
+	else
+		has_unlogged=datallowconn
+	fi
 	script=$(
-		sql 3 <<'END'
+		{
+			printf '\\set %s\n' "has_unlogged '$has_unlogged'" "scope '${2-}'" "paths '$FD_pages'"
+			cat <<'END'
 select format($$select 'database_count=%s';$$, count(*)) from pg_database where datallowconn and datconnlimit <> -2;
 select $$select 'inventory=' || jsonb_build_object(
   'databases', array(select datname from pg_database
-                      where datallowconn and datconnlimit <> -2 order by oid),
+                      where $$ || :'has_unlogged' || $$ and datconnlimit <> -2 order by oid),
   'two_phase', array(select slot_name from pg_replication_slots s where to_jsonb(s) ->> 'two_phase' = 'true'),
   'objects', array(
     select jsonb_build_array('logical_slot', slot_name, database, plugin) as object
@@ -29,14 +50,29 @@ select format(E'\\connect -reuse-previous=on "dbname=''%s'' connect_timeout=10"\
        $$set search_path = pg_catalog, pg_temp;
          select 'missing_extension=' || current_database() || '.' || extname from pg_extension
           where extname not in (select name from pg_available_extensions);
-         select 'unlogged=' || jsonb_build_array(current_database(), names[1:20], cardinality(names))::text
-           from (select array(select oid::regclass::text from pg_class
-                               where relkind = 'r' and relpersistence = 'u' order by 1) as names) t
-          where not pg_is_in_recovery();
+         select format($q$select 'unlogged=' || jsonb_build_array(current_database(), t[1:20], cardinality(t), s[1:20])::text
+                            from array_remove(array[%s]::text[], '') t, array_remove(array[%s]::text[], '') s$q$,
+                       string_agg(test, ',' order by name) filter (where relkind <> 'S'),
+                       string_agg(test, ',' order by name) filter (where relkind = 'S'))
+           from (select relkind, name, format($q$case when %s then %L else '' end$q$, case
+                          when $$ || quote_literal(:'scope') || $$ = 'emptied'
+                            then ($$ || quote_literal(:'paths') || $$ = '' or path = any(string_to_array($$ || quote_literal(:'paths') || $$, ' ')))::text
+                          when size = 0 then 'false'
+                          when size > 2 ^ 20 or oid in (select relation from pg_locks where mode = 'AccessExclusiveLock') then 'true'
+                          when relkind = 'S' then format('pg_sequence_last_value(%s) is not null', oid)
+                          else format('exists (select from only %s)', name) end,
+                        case relkind when 't' then '' else name end) as test
+                   from (select oid, relkind, oid::regclass::text as name, pg_relation_filepath(oid) as path,
+                                (pg_stat_file(pg_relation_filepath(oid), true)).size
+                           from pg_class where relpersistence = 'u' and relkind in ('r', 'S', 't')
+                            and not pg_is_in_recovery()) relations) tests
+         having not pg_is_in_recovery() \gexec
          select 'inspected=';$$
   from pg_database
- where datallowconn and datconnlimit <> -2 and datname !~ '[[:cntrl:]]' order by oid limit 200
+ where datallowconn and datconnlimit <> -2 and datname !~ '[[:cntrl:]]' and (:'scope' = '' or :has_unlogged)
+ order by not :has_unlogged, oid limit 200
 END
+		} | sql 3
 	) || { say_if_interrupted "$script" && return 0; }
 	output=$(printf '%s\n' "$script" | sql "$1") || say_if_interrupted "$output"
 	printf '%s\n' "$output" | grep -aE '^(inventory|unlogged|missing_extension|database_count|inspected)='

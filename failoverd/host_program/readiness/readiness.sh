@@ -170,13 +170,14 @@ say_container() {
 }
 
 # Inspecting the databases takes longer the more relations they have. The mode `databases` does only
-# that, and the mode `routine` does everything else.
+# that, as do the scopes of say_databases, and the mode `routine` does everything else.
 verb_readiness() {
-	if [ "$FD_mode" = databases ]; then
+	case $FD_mode in databases | unlogged | emptied)
 		begin_step databases
-		say_databases "$FD_seconds"
+		say_databases "$FD_seconds" "${FD_mode#databases}"
 		finish 0 seen ""
-	fi
+		;;
+	esac
 	read_now
 	began=$NOW
 	DATA=$FD_data_dir

@@ -17,8 +17,10 @@ from dataclasses import dataclass, replace
 from failoverd.core.diagnosis.consumer_slots import awaited_consumers
 from failoverd.core.facts.cluster import BECOME, HOST_KEY, NO_HOST_KEY, SILENT, Outcome
 from failoverd.core.facts.keeper import KEEPER
+from failoverd.core.facts.losses import Commits, Loss
 from failoverd.core.facts.safeguards import GATE_PARTS, Safeguard, missing_text
 from failoverd.core.facts.sync_guarantee import parse_setting
+from failoverd.core.facts.unreplicated_text import losses_text
 from failoverd.core.facts.values import NodeName, Now
 from failoverd.core.failover.preview import FailoverPreview
 from failoverd.core.failover.sync_setting import has_fallen_back
@@ -311,3 +313,21 @@ def archive_problems(facts: VerdictFacts) -> Iterator[Problem]:
         explanation = " ".join(as_sentence(capital(gap)) for gap in gaps)
         detail = f"{explanation} Then run: failoverd ack{CLUSTER_OPTION}"
         yield Problem(Kind.CHECK, Level.DEGRADED, sentence, "archive_gap", detail, True)
+
+
+@row(Scope.WHILE_PRIMARY_WORKS, planned.never)
+def loss_problems(facts: VerdictFacts) -> Iterator[Problem]:
+    """Yield a problem for lost data, of which nothing else may be left to show."""
+    if losses := [loss for loss in facts.machine.memory.losses if loss.is_known]:
+        is_certain = any(loss.objects.objects or loss.commits is Commits.LOST for loss in losses)
+        verb = "was" if is_certain else "may have been"
+        sentence = f"Data {verb} lost when {losses[-1].new_primary} took over."
+        report = f"For the repairs: failoverd report{CLUSTER_OPTION}"
+        detail = " ".join([*map(_loss_text, losses), report])
+        yield Problem(Kind.CHECK, Level.DEGRADED, sentence, "data_loss", detail, True)
+
+
+def _loss_text(loss: Loss) -> str:
+    commits = {Commits.LOST: "commits", Commits.SUSPECTED: "possibly commits"}.get(loss.commits)
+    lost = [commits and f"{commits} of {loss.old_primary}", losses_text(loss.objects)]
+    return f"The change to {loss.new_primary} lost {', and '.join(filter(None, lost))}."

@@ -55,9 +55,7 @@ class Stage:
 
     def wait_until_well(self) -> None:
         self.cluster.wait_until_protected(240)
-        self.cluster.wait_until(
-            lambda: self.cluster.status()["verdict"]["level"] == "well", RECOVERY_S, "all is well"
-        )
+        self.cluster.wait_until_well(RECOVERY_S)
 
     def lasts(self, seconds: float = LASTING_S) -> None:
         """Let the present state last, with the results that the periodic checks would have."""

@@ -68,7 +68,7 @@ def test_switchover_drains_and_names_logical_slot(lab):
     cluster.wait_until(
         lambda: not cluster.status()["switchover_obstacles"], 60, "a switchover is possible"
     )
-    lab.monitor.failoverd("switchover", "--yes", timeout_s=180)
+    lab.monitor.failoverd("switchover", "--yes", "--lose-slots", timeout_s=180)
     reader.wait_for_sql(COUNT, "1001", 60)
     report = lab.monitor.failoverd("report", "--full").stdout
     assert "no connected logical replication client has changes left to receive" in report

@@ -177,10 +177,11 @@ def test_switchover_and_restart_that_would_lose_a_slot_need_the_option(lab):
     f.cluster.wait_until(
         lambda: f.survives() == {"nothing", "host_loss"}, 120, "the other slots are ready"
     )
-    for command in ("switchover", "restart", "drill"):
+    for command in ("switchover", "drill"):
         refused = lab.monitor.failoverd(command, "--yes", check=False)
         assert refused.returncode
         assert "--lose-slots" in refused.stdout + refused.stderr
+    assert "pg1 stays the primary" in lab.monitor.failoverd("restart", "--dry-run").stdout
     lab.monitor.failoverd("restart", "--yes", "--lose-slots", timeout_s=200)
     assert f.primary is f.cluster.pg2
     assert "Slot plain is lost" in f.report()

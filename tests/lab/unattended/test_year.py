@@ -115,7 +115,7 @@ MONTHS = (
 
 def wait_until_well(cluster):
     cluster.wait_until_protected(240)
-    cluster.wait_until(lambda: cluster.status()["verdict"]["level"] == "well", 90, "all is well")
+    cluster.wait_until_well(90)
 
 
 def new_cluster(lab):

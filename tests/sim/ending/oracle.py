@@ -181,6 +181,8 @@ class Oracle:
         is_leaving = d.machine.memory.shut_down_primary == primary.name
         if is_leaving and policy.synchronous_strict and receivers < policy.synchronous_count:
             yield f"{primary.name} was shut down, and no successor could commit (rule 34g)"
+        if self._would_lose_after_stop(d, primary):
+            yield f"{primary.name} was shut down, and a failover would lose data (rule 39)"
         # A request that got no answer may have been carried out, whatever the world knows.
         if any(self.world.hosts[node].lost for node in d.machine.promotion_requested):
             yield "a lost node was asked to promote"
@@ -194,6 +196,13 @@ class Oracle:
             yield from self._why_loss_is_unbounded(d, primary)
             if d.machine.memory.primary_lsn is None:
                 yield f"{primary.name} was lost before any probe had read its position and settings"
+
+    def _would_lose_after_stop(self, d: Daemon, primary: Host) -> bool:
+        slots = self.world.logical
+        has_slot = slots is not None and primary.name in slots.holders
+        has_data = primary.server.has_unlogged_rows or (has_slot and not primary.up)
+        has_data = has_data or bool(primary.server.backup_slots)
+        return has_data and d.machine.memory.planned_stop is not None
 
     def awaits_confirmation(self, d: Daemon) -> bool:
         """Return whether a resumed failover cannot fence its lost old primary again (rule 1d).

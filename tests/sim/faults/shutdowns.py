@@ -163,6 +163,10 @@ def _all_shut_down(s: Stage, f: Fault, host: Host) -> None:
         world.kernel.after(rng.random() * apart_s, shut_down, inject, each, fault)
 
 
+def _unlogged_rows(s: Stage, f: Fault, host: Host) -> None:
+    s.world.has_unlogged_table = host.server.has_unlogged_rows = True
+
+
 SHUTDOWNS: dict[str, Injector] = {
     "shutdown": _shutdown(_announced),
     "unannounced shutdown": _shutdown(_unannounced),
@@ -172,4 +176,7 @@ SHUTDOWNS: dict[str, Injector] = {
     "monitor shuts down": _monitor_shuts_down,
     "all shut down": _all_shut_down,
 }
-SCRIPTED_SHUTDOWNS: dict[str, Injector] = {"its wait runs out": _wait_runs_out}
+SCRIPTED_SHUTDOWNS: dict[str, Injector] = {
+    "its wait runs out": _wait_runs_out,
+    "unlogged rows": _unlogged_rows,
+}

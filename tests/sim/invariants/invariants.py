@@ -44,6 +44,7 @@ from tests.sim.invariants.followers import FollowerChecks
 from tests.sim.invariants.host_shutdowns import HandoverChecks
 from tests.sim.invariants.logical_slots import SlotChecks
 from tests.sim.invariants.losses import Losses
+from tests.sim.invariants.planned_work import PlannedWorkChecks
 from tests.sim.invariants.receivers import ReceiverChecks
 from tests.sim.invariants.recovery import RecoveryChecks
 from tests.sim.invariants.redirects import RedirectChecks
@@ -92,6 +93,7 @@ class Invariants:
         self.commits = CommitChecks(world, self.fail, daemons)
         self.adoptions = AdoptionChecks(world, self.fail)
         self.slots = SlotChecks(world, self.fail)
+        self.planned_work = PlannedWorkChecks(world, self.fail)
         self.handovers = HandoverChecks(world, self.fail)
         self.armed_at_freeze: set[tuple[str, int]] = set()
         """The epochs in which each daemon requested a freeze while it could rely on its switch."""
@@ -390,6 +392,7 @@ class Invariants:
         self.commits.stepped(due)
         self.slots.stepped(due)
         self.handovers.stepped(d, due)
+        self.planned_work.stepped(due)
         self.adoptions.stepped(d, due, is_excused=self.independent or bool(self.forgot))
         self.losses.rejoins_early(d, due, is_excused=self.receivers.was_changed_by_hand)
         if isinstance(due.event, Observed):

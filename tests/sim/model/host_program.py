@@ -20,6 +20,7 @@ from tests.sim.model import (
     rejoin_verbs,
     restart_verbs,
     standby_verbs,
+    unlogged,
     upkeep_verbs,
     wal_verbs,
 )
@@ -240,7 +241,8 @@ def _stop(world: World, host: Host, act: Act) -> Steps:
         return Answer(NOT_DONE, "processes are left", facts(world, host, 0.0))
     server.powered_off = False
     world.log(host.name, "nothing runs there any more")
-    return Answer(DONE, "stopped", facts(world, host, 0.0), wal_verbs.wal_fields(host, act))
+    fields = {**wal_verbs.wal_fields(host, act), **unlogged.files_of(server)}
+    return Answer(DONE, "stopped", facts(world, host, 0.0), fields)
 
 
 def _unguard(world: World, host: Host, act: Act) -> Steps:
@@ -317,6 +319,9 @@ def _needs_only_a_session(world: World, host: Host, act: Act) -> Answer:
 
 def _status(world: World, host: Host, act: Act) -> Answer:
     fields = probe_verbs.why_silent(host) if act.explains_silence else {}
+    server = host.server
+    if server.control is ControlState.SHUT_DOWN and not (server.processes or server.standby_signal):
+        fields |= unlogged.files_of(server)
     return Answer(DONE, facts=facts(world, host, 0.0), fields=fields)
 
 
@@ -361,7 +366,7 @@ _ACTIONS: dict[str, Verb] = {
     "checkpoint": _needs_only_a_session,
     "release_commits": _needs_only_a_session,
     "switch_wal": _needs_only_a_session,
-    "checkpoint_now": _needs_only_a_session,
+    "checkpoint_now": unlogged.inspect,
 }
 """The verbs that take the lock and the epoch."""
 
@@ -381,6 +386,7 @@ VERBS: dict[str, Verb] = {
     "dead_man_marker": restart_verbs.dead_man_marker,
     "rejoin_status": rejoin_verbs.status,
     "slots_send": logical_slots.send,
+    "readiness": unlogged.inspect,
     "reconnect": _needs_only_a_session,
     # The model has no server log, archive or tables, and every replication login works.
     "log": _reports(readable=False),

@@ -152,6 +152,7 @@ _IGNORED = frozenset({
     "data_dir", "bin_dir", "forward", "role", "secret_logins", "secret_settings", "source_conninfo",
     "copy_conninfo", "copy_from", "slot", "behind", "fast_seconds", "hold", "limit",
     "stall", "rate", "shutdown", "inherited", "port", "free_space", "explain_stall", "safeguards",
+    "pages",
 })  # fmt: skip
 """The paths, logins and limits that make no difference to the model."""
 

@@ -128,6 +128,7 @@ class Server:
     sync_since: float = -1e9
     unloaded_sync: str | None = None
     """A `synchronous_standby_names` that ALTER SYSTEM has written, until the next reload."""
+    has_unlogged_rows: bool = False
     directory: int = 1
     connections: int = 100
     """`max_connections`. A standby with a lower value than its primary stops replaying."""

@@ -58,6 +58,7 @@ class World:
     slow: dict[tuple[str, str], float] = field(default_factory=dict[tuple[str, str], float])
     acknowledged: list[Acknowledged] = field(default_factory=list[Acknowledged])
     commits: int = 0
+    has_unlogged_table: bool = False
     story: list[tuple[float, str, str]] = field(default_factory=list[tuple[float, str, str]])
     checks: list[Callable[[str, object], None]] = field(default_factory=list[Callable])  # type: ignore[type-arg]
     targets: dict[str, Target] = field(default_factory=dict)
@@ -154,6 +155,7 @@ class World:
         server.stream = None
         server.flushed, server.waiting, server.stranded_senders = {}, [], {}
         clean = server.control in (ControlState.SHUT_DOWN, ControlState.SHUT_DOWN_IN_RECOVERY)
+        server.has_unlogged_rows &= clean and not server.recovery
         server.ready_at = self.now + (0.1 if clean else host.recovery_s)
         server.replayed = server.checkpoint if server.recovery and not clean else len(server.wal)
         recovering = ControlState.IN_ARCHIVE_RECOVERY

@@ -22,6 +22,7 @@ from tests.sim.scenarios.keeper import keeper_scenarios
 from tests.sim.scenarios.leases import lease_scenarios
 from tests.sim.scenarios.logical_slots import slot_scenarios
 from tests.sim.scenarios.overload import overload_scenarios
+from tests.sim.scenarios.planned_work import planned_work_scenarios
 from tests.sim.scenarios.primary_lease import primary_lease_scenarios
 from tests.sim.scenarios.promotions_by_hand import promotion_scenarios
 from tests.sim.scenarios.rebuilds import ladder_scenarios, rebuild_scenarios
@@ -78,6 +79,7 @@ def scenarios(every: int = 1) -> Iterator[tuple[str, Plan]]:
     yield from _plain()
     yield from effect_scenarios(plan)
     yield from shutdown_scenarios(plan, every)
+    yield from planned_work_scenarios(plan)
     yield from _who_takes_over()
     yield from _synchronous()
     yield from _limits()

@@ -9,6 +9,8 @@ from typing import NamedTuple
 import pytest
 
 from failoverd.core.facts.cluster import GateState
+from failoverd.core.facts.losses import Commits, Loss
+from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.failover.preview import preview_failover
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase, ServerRestart
@@ -46,6 +48,8 @@ RESTARTING = replace(CALM.machine, restarts={PG2: ServerRestart(RestartPhase.REQ
 STANDBY_DOWN = watching().sees(healthy(), gone()).machine
 UNGATED = healthy_cluster(PAIR).sees(primary(GateState.NONE), standby()).machine
 GAP = replace(CALM.machine, memory=replace(CALM.machine.memory, archive_gaps=frozenset({"a gap"})))
+LOSS = Loss(PG1, PG2, Inventory(), Commits.LOST)
+LOST = replace(CALM.machine, memory=replace(CALM.machine.memory, losses=(LOSS,)))
 
 EXAMPLES = {
     "journal_problems": Example(facts(FULL_JOURNAL), Kind.DISK_FULL, "failoverd's journal"),
@@ -67,6 +71,7 @@ EXAMPLES = {
         Kind.CHECK, "(readiness.md) fails", is_planned=True,
     ),
     "archive_problems": Example(facts(GAP), Kind.CHECK, "gap in the WAL archive"),
+    "loss_problems": Example(facts(LOST), Kind.CHECK, "a change of primary has lost"),
 }  # fmt: skip
 
 ALERTS = {

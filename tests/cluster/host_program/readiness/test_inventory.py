@@ -25,12 +25,14 @@ async def test_default_pair_has_no_unreplicated_data(primary, standby):
 
 async def test_each_kind_is_found_whatever_its_database_is_called(installation, work_dir, running):
     server = running(servers.start_primary(installation, work_dir, wal_level="logical"))
-    postgres.sql(server, f'create database {sql_identifier(ODD)}; create database "new\nline"')
+    postgres.sql(server, f"create database {sql_identifier(ODD)}")
     postgres.sql(
         server,
-        'create unlogged table "Baskets" (id int primary key); create table logged (id int)',
+        'create unlogged table "Baskets" (id serial primary key); create table logged (id int);'
+        ' insert into "Baskets" values (1)',
         database="dbname=" + "'" + ODD.replace("\\", "\\\\").replace("'", "\\'") + "'",
     )
+    postgres.sql(server, f'create database "new\nline" template {sql_identifier(ODD)}')
     postgres.sql(server, "select pg_create_logical_replication_slot('reports', 'pgoutput')")
     publisher = sql_literal(f"host={server.socket_dir} port={server.port}")
     postgres.sql(

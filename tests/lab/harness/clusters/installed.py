@@ -154,6 +154,18 @@ class InstalledCluster(BootedCluster):
         run(["sync", file])
         self.monitor.systemctl("reload", "failoverd")
 
+    def wait_until_well(self, timeout_s: float) -> None:
+        """Wait for the verdict `well`. Acknowledge a loss if replication is asynchronous."""
+
+        def is_well() -> bool:
+            verdict = self.status()["verdict"]
+            has_loss = any(problem["subject"] == "data_loss" for problem in verdict["problems"])
+            if has_loss and not self.is_synchronous:
+                self.monitor.failoverd("ack")
+            return bool(verdict["level"] == "well")
+
+        self.wait_until(is_well, timeout_s, "all is well")
+
     def wait_until_protected(self, timeout_s: float = RECOVERY_S) -> None:
         def is_protected() -> bool:
             status = self.status()

@@ -1,4 +1,4 @@
-"""Every statement that no data was lost names the data that replication does not carry."""
+"""A report names the data that replication did not carry, and then never calls nothing lost."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ EVERYTHING = Inventory((TABLE, SLOT, SUBSCRIPTION))
 
 
 def switched_over(inventory):
-    cluster = reported(POLICY, GateState.NONE).told(OperatorSwitchover("ann"))
+    cluster = reported(POLICY, GateState.NONE).told(OperatorSwitchover("ann", lose_slots=True))
     cluster.answered(Checkpoint, Checkpointed(WORDS, inventory))
     return cluster.promotes_pg2(
         shutdown_checkpoint=Lsn(HERE - 100), control_state=ControlState.SHUT_DOWN
@@ -44,11 +44,11 @@ def test_switchover_without_unreplicated_data_is_reported_as_lossless():
     assert "replicated" not in markdown(*incident)
 
 
-def test_switchover_qualifies_every_claim_and_lists_the_repairs():
+def test_report_of_a_loss_claims_no_success_and_lists_the_repairs():
     report = markdown(*incident_of(switched_over(EVERYTHING)))
-    claims = [line for line in report.splitlines() if "no data" in line.lower()]
-    assert len(claims) >= 3
-    assert all("not counting the rows of the unlogged table public.baskets" in c for c in claims)
+    assert report.splitlines()[0].endswith(": completed with data loss")
+    assert "no data" not in report.lower()
+    assert report.count("lacks the rows of the unlogged table public.baskets") >= 3
     assert "- Lost: unreplicated data only" in report
     assert """-d shop -c "select pg_create_logical_replication_slot('reports', 'pgo""" in report
     assert "For Debezium, delete its offsets instead" in report
@@ -57,7 +57,7 @@ def test_switchover_qualifies_every_claim_and_lists_the_repairs():
 
 def test_election_in_the_json_report_is_qualified_too():
     report = document(*incident_of(switched_over(EVERYTHING)))
-    assert "not counting the rows of the unlogged table" in report["election"]["loss"]["sentence"]
+    assert "lacks the rows of the unlogged table" in report["election"]["loss"]["sentence"]
 
 
 def test_failover_names_the_subscription():

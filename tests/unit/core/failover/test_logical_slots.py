@@ -72,7 +72,8 @@ SWITCH, LOSE = OperatorSwitchover("ann"), OperatorSwitchover("ann", lose_slots=T
         (PLANNED, publisher(), follower(), True),
         (PLANNED, publisher(), follower(COPY), False),
         (PLANNED, publisher(slot=replace(CDC, wal_status="lost")), follower(), False),
-        (replace(PLANNED, keeps_slots=False), publisher(), follower(), False),
+        (replace(PLANNED, keeps_slots=False), publisher(), follower(), True),
+        (replace(PLANNED, accepted_losses={"slot_survival"}), publisher(), follower(), False),
     ],
 )
 def test_switchover_and_restart_that_lose_a_slot_need_the_option(
@@ -80,8 +81,9 @@ def test_switchover_and_restart_that_lose_a_slot_need_the_option(
 ):
     machine = Publishing(policy).watches(primary, standby).machine
     restart = plan_restart(machine, OperatorRestarts("ann", RestartRequest()), policy)
-    for refusal in (command_refusal(machine, SWITCH, policy), restart):
-        assert ("would lack the logical slot cdc" in str(refusal)) == is_refused
+    refusal = command_refusal(machine, SWITCH, policy)
+    assert ("would lack the logical slot cdc" in str(refusal)) == is_refused
+    assert restart.successors == (() if is_refused else (PG2,))
     assert command_refusal(machine, LOSE, policy) is None
     restart = OperatorRestarts("ann", RestartRequest(lose_slots=True))
     assert plan_restart(machine, restart, policy).successors == (PG2,)

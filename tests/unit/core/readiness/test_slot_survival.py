@@ -11,7 +11,7 @@ from failoverd.cli.status import status_screen
 from failoverd.core.facts.cluster import SlotSettings
 from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
 from failoverd.core.failover.incident_elections import trial_election
-from failoverd.core.failover.logical_slots import why_slots_forbid
+from failoverd.core.failover.planned_loss import why_slots_forbid
 from failoverd.core.readiness.comparison.difference import ABSENT, Comparison, Difference
 from failoverd.core.readiness.recovery_time import FailoverTiming
 from failoverd.core.readiness.slot_survival import slot_survival, with_slot_obstacles

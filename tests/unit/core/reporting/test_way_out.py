@@ -181,7 +181,7 @@ def test_manual_mode_needs_only_the_failover_command():
     daemon = lasting(watching(MANUAL), dead(), cut_off())
     way = way_out_of(daemon)
     assert lines_of(way) == ["failoverd failover"]
-    assert way.steps[0].risk.startswith("This loses nothing unless the WAL on the disk of pg1")
+    assert way.steps[0].risk.startswith("This loses no commit unless the WAL on the disk of pg1")
     assert carry_out(daemon, way).asked(Fence)
 
 

@@ -1,0 +1,78 @@
+"""A running server and the files of the stopped one agree on which unlogged relations hold data."""
+
+from __future__ import annotations
+
+import pytest
+
+from failoverd.demo import postgres
+from failoverd.transport.inventory import parse_inventory
+from tests.cluster.harness import servers
+
+pytestmark = pytest.mark.long
+
+TOASTED = "(select string_agg(md5(n::text), '') from generate_series(1, 500) n)"
+NO_LOSS = f"""
+create unlogged table unused (id serial primary key);
+create unlogged table deleted (id int primary key, body text) with (autovacuum_enabled = off);
+insert into deleted select generate_series(1, 2000); insert into deleted values (0, {TOASTED});
+delete from deleted;
+create unlogged table undone (id int); begin; insert into undone values (1); rollback;
+create unlogged table truncated as select 1; truncate truncated;
+create table logged (id serial); insert into logged default values;
+"""
+LOSSES = {
+    "locked": "create unlogged table locked as select 1; select from locked for update",
+    "frozen": "create unlogged table frozen as select 1; vacuum freeze frozen",
+    "restored": "create unlogged table restored as select 1; begin; delete from restored; rollback",
+    "last": "create unlogged table last as select generate_series(1, 2000) n;"
+    " delete from last where n < 2000",
+    "part": "create table whole (n int) partition by list (n);"
+    " create unlogged table part partition of whole default; insert into whole values (1)",
+    "elsewhere": "create unlogged table elsewhere tablespace other as select 1",
+    "tickets": "create unlogged sequence tickets; select nextval('tickets')",
+}
+
+
+async def names(server, mode="unlogged", **more):
+    client = servers.host_client(server)
+    answer = await client.call("readiness", address="", mode=mode, seconds="20", **more)
+    return {item.name.removeprefix("public.") for item in parse_inventory(answer.fields).objects}
+
+
+async def files_after_stop(server, mode="fast"):
+    postgres.stop(server, mode=mode)
+    files = (await servers.host_client(server).facts()).unlogged_files
+    servers.start(server)
+    return files
+
+
+async def test_only_relations_with_data_are_found(installation, work_dir, running):
+    server = running(servers.start_primary(installation, work_dir))
+    (place := work_dir / "other").mkdir()
+    servers.chown_to_server_user(place)
+    postgres.sql(server, f"create tablespace other location '{place}'; {NO_LOSS}")
+    assert await names(server) == set()
+    assert await files_after_stop(server) == ()
+    has_sequences = int(postgres.sql(server, "show server_version_num")) >= 150000
+    for name, statement in LOSSES.items():
+        if name == "tickets" and not has_sequences:
+            continue
+        postgres.sql(server, statement)
+        assert await names(server) == {name}
+        files = await files_after_stop(server)
+        assert postgres.sql(server, f"select pg_relation_filepath('{name}')") in files
+        assert name in await names(server, "emptied", pages=" ".join(files))
+        assert "unused" not in await names(server, "emptied", pages=" ".join(files))
+        postgres.sql(server, f"drop {'sequence' if name == 'tickets' else 'table'} {name}")
+    assert {"unused", "deleted"} <= await names(server, "emptied")
+
+
+async def test_database_without_unlogged_relations_is_skipped(installation, work_dir, running):
+    server = running(servers.start_primary(installation, work_dir))
+    postgres.sql(server, "create database plain; create database staging")
+    postgres.sql(server, "create unlogged table rows as select 1", database="staging")
+    client = servers.host_client(server)
+    answer = await client.call("readiness", address="", mode="unlogged", seconds="20")
+    assert len(answer.fields["inspected"]) == 1
+    postgres.sql(server, "alter database staging allow_connections false")
+    assert await names(server) == {"staging"}

@@ -1,0 +1,111 @@
+"""Planned work destroys nothing that PostgreSQL alone would keep, and a failover names its loss."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness.clusters.installed import InstalledCluster
+from tests.lab.harness.clusters.keeper import WITH_KEEPER, wait_for_receivers
+from tests.lab.harness.clusters.with_rejoin import planned, wait_until_all_stream
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(500)]
+
+WITHOUT_SWITCH = ["--no-auto-recovery"]
+"""The dead-man switch plays no part here, and a busy machine cannot arm it."""
+UNLOGGED = "create unlogged table staging as select generate_series(1, 1000) as id"
+COUNT = "select count(*) from staging"
+TABLE = "public.staging (in postgres)"
+SLOTS = "select slot_name from pg_replication_slots where slot_type = 'logical'"
+
+
+def can_switch_over(cluster):
+    cluster.wait_until(
+        lambda: not cluster.status()["switchover_obstacles"], 90, "a switchover is possible"
+    )
+
+
+def has_loss(cluster):
+    return any(p["subject"] == "data_loss" for p in cluster.status()["verdict"]["problems"])
+
+
+def test_reboot_of_the_primary_keeps_the_rows_of_an_unlogged_table(lab):
+    cluster = InstalledCluster.build(lab, keeper=True, setup_options=WITHOUT_SWITCH)
+    pg1 = cluster.primary
+    pg1.sql(UNLOGGED)  # No check has seen this table.
+
+    cluster.reboot(pg1)
+    cluster.wait_until_recovered()
+
+    assert cluster.primary.sql(COUNT) == "1000"
+    assert not has_loss(cluster)
+
+
+def test_drill_keeps_a_logical_slot_or_refuses(lab):
+    servers = lab.pair(synchronous=False)
+    for server in reversed(servers):
+        server.configure({"wal_level": "logical"})
+        server.pg_ctl_stop()
+        server.start()
+    servers[0].sql("select pg_create_logical_replication_slot('orders', 'pgoutput')")
+    servers[1].wait_until_streaming()
+    cluster = planned(lab, servers=servers, rate=20, **WITH_KEEPER)
+    wait_for_receivers(cluster.pg1)
+
+    lab.monitor.failoverd("drill", "--yes", check=False, timeout_s=200)
+    wait_until_all_stream(cluster)
+
+    assert cluster.server(cluster.status()["primary"]).sql(SLOTS) == "orders"
+
+
+def test_commands_and_a_clean_stop_keep_unlogged_rows_until_their_loss_is_accepted(lab):
+    cluster = planned(lab, rate=20)
+    pg1, failoverd = cluster.pg1, lab.monitor.failoverd
+    can_switch_over(cluster)
+    pg1.sql(UNLOGGED)
+    for command in (["switchover", "--dry-run"], ["switchover", "--yes"], ["drill", "--yes"]):
+        refused = failoverd(*command, check=False)
+        assert (refused.returncode, TABLE in refused.stdout + refused.stderr) == (1, True)
+    assert cluster.failovers_begun() == 0
+
+    assert "pg1 stays the primary" in failoverd("restart", "--yes", timeout_s=200).stdout
+    assert pg1.sql(COUNT) == "1000"
+
+    can_switch_over(cluster)
+    pg1.pg_ctl_stop()
+    cluster.wait_until(lambda: cluster.status()["blocked"], 60, "the failover is blocked")
+    status = failoverd("status", check=False).stdout
+    assert "failoverd unfence pg1" in status
+    assert "failoverd failover" in status
+    failoverd("unfence", "pg1", "--yes", timeout_s=120)
+    assert pg1.sql(COUNT) == "1000"
+
+    can_switch_over(cluster)
+    output = failoverd("switchover", "--yes", "--lose-slots", timeout_s=120).stdout
+    assert TABLE in output.partition("About to stop")[0]
+    assert cluster.pg2.sql(COUNT) == "0"
+    report = failoverd("report", "--full").stdout
+    assert f"{TABLE} is empty on pg2" in report
+    assert "succeeded" not in report.splitlines()[0]
+    assert "no data" not in (output + report.partition("## Every step")[0]).lower()
+    assert has_loss(cluster)
+    failoverd("ack")
+    assert not has_loss(cluster)
+
+    can_switch_over(cluster)
+    cluster.pg2.sql("insert into staging values (1); delete from staging")
+    assert "no data" in failoverd("switchover", "--yes", timeout_s=120).stdout.lower()
+    assert not has_loss(cluster)
+
+
+def test_failover_names_a_table_that_no_check_has_seen(lab):
+    cluster = planned(lab, rate=20)
+    can_switch_over(cluster)
+    cluster.pg1.sql(f"{UNLOGGED}; create unlogged table unused (id int)")
+
+    cluster.pg1.pg_ctl_stop("immediate")
+
+    cluster.wait_until(
+        lambda: TABLE in lab.monitor.failoverd("report", check=False).stdout, 90, "it is named"
+    )
+    assert "unused" not in lab.monitor.failoverd("report").stdout
+    cluster.wait_until(lambda: has_loss(cluster), 30, "the verdict is degraded")

@@ -1,0 +1,206 @@
+"""Planned work loses nothing that nobody accepted, and any other loss is remembered (rule 39)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.commands.rolling_restart import plan_restart
+from failoverd.core.facts.cluster import ControlState, GateState, Slot
+from failoverd.core.facts.evidence import WalEnd
+from failoverd.core.facts.unreplicated import UNREAD, Inventory, Unreplicated, UnreplicatedKind
+from failoverd.core.facts.values import Lsn, Timeline
+from failoverd.core.policy import Mode
+from failoverd.core.reporting.way_out import way_out
+from failoverd.core.state.effects import Checkpoint, Fence, PreparePrimary, Redirect, Thaw
+from failoverd.core.state.events import (
+    Observed,
+    OperatorAcknowledges,
+    OperatorRestarts,
+)
+from failoverd.core.state.results import Checkpointed, NotConfigured, PrimaryPrepared, Thawed
+from failoverd.core.state.rolling_restart import RestartRequest
+from failoverd.core.state.states import Blocked, Fencing, Reverting
+from failoverd.observability.incident_report import markdown
+from tests.support.builders import (
+    HERE,
+    PAIR,
+    PG2,
+    PG3,
+    TRIO,
+    WORDS,
+    cut_off,
+    dead,
+    gone,
+    healthy,
+    streaming,
+    watching,
+)
+from tests.support.failover_stages import CONFIRMED
+from tests.support.logical_slots import CDC
+from tests.support.reported import reported
+
+READY = replace(PAIR, can_rejoin=True, restart=False)
+ROWS = Inventory((Unreplicated(UnreplicatedKind.UNLOGGED_TABLE, "public.staging", "shop"),))
+FILES = ("base/5/16384",)
+LEAVING = healthy(is_host_shutting_down=True)
+
+
+def knowing(daemon, inventory):
+    return daemon.happens(Observed(daemon.machine.view, inventory=inventory))
+
+
+def stopped(files, control=ControlState.SHUT_DOWN):
+    def node(name, at):
+        report = dead(control)(name, at)
+        facts = replace(report.host.facts, unlogged_files=files)
+        return replace(report, host=replace(report.host, facts=facts))
+
+    return node
+
+
+def lasting(daemon, *nodes):
+    for _ in range(8):
+        daemon.sees(*nodes)
+    return daemon
+
+
+@pytest.mark.parametrize(
+    ("known", "files", "state"),
+    [
+        (Inventory(), FILES, Blocked),
+        (Inventory(), UNREAD, Blocked),
+        (ROWS, None, Blocked),
+        (ROWS, (), Fencing),
+    ],
+)
+def test_clean_stop_is_judged_by_the_files_and_not_by_an_earlier_inspection(known, files, state):
+    daemon = lasting(knowing(watching(READY), known), stopped(files), cut_off())
+    assert isinstance(daemon.state, state)
+
+
+def test_status_offers_the_start_and_the_failover_of_a_stopped_primary():
+    daemon = lasting(knowing(watching(READY), ROWS), stopped(FILES), cut_off())
+    (step,) = way_out(daemon.machine, daemon.now, READY).steps
+    assert (step.command, step.risk) == ("failoverd unfence pg1", "")
+    assert step.detail.endswith("table public.staging (in shop): failoverd failover")
+
+
+def test_power_off_after_a_clean_stop_is_still_planned():
+    policy = replace(READY, fences_without_host=True)
+    daemon = watching(policy).sees(stopped(FILES), cut_off()).restarted()
+    assert isinstance(lasting(daemon, gone(), cut_off()).state, Blocked)
+    steps = way_out(daemon.machine, daemon.now, policy).steps
+    assert "powered on" in steps[0].preface
+    assert "the unlogged data in the file base/5/16384" in steps[-1].risk
+
+
+def test_crash_after_a_start_is_not_planned():
+    daemon = watching(READY).sees(stopped(FILES), cut_off()).sees(healthy(), streaming())
+    assert isinstance(lasting(daemon, dead(), cut_off()).state, Fencing)
+
+
+@pytest.mark.parametrize(
+    ("behind_bytes", "is_last_poll_known", "state"),
+    [(1 << 30, True, Blocked), (0, True, Fencing), (0, False, Blocked)],
+)
+def test_clean_stop_waits_for_a_backup_that_may_be_far_behind(
+    behind_bytes, is_last_poll_known, state
+):
+    barman = Slot("barman", False, "reserved", behind_bytes)
+    daemon = watching(READY, primary=healthy(slots=(barman,)))
+    last = daemon.machine.primary_report.server if is_last_poll_known else None
+
+    def primary(name, at):
+        return replace(stopped(())(name, at), last_server=last)
+
+    assert isinstance(lasting(daemon, primary, cut_off()).state, state)
+
+
+def test_shutdown_begins_no_switchover_that_would_lose_a_slot():
+    leaving = healthy(slots=(CDC,), is_host_shutting_down=True)
+    assert not watching(READY).sees(leaving, streaming()).asked(Checkpoint)
+
+
+@pytest.mark.parametrize(
+    "result",
+    [Checkpointed(WORDS, ROWS), Checkpointed(WORDS, Inventory(), ((PG2, "pg2 lacks WAL"),))],
+)
+def test_shutdown_is_aborted_once_for_a_loss(result):
+    daemon = watching(READY).sees(LEAVING, streaming()).answered(Checkpoint, result)
+    assert isinstance(daemon.state, Reverting)
+    assert not lasting(daemon, LEAVING, streaming()).asked(Checkpoint)
+    assert isinstance(lasting(daemon, gone(), cut_off()).state, Blocked)
+
+
+def test_shutdown_ignores_rows_that_are_gone_by_its_checkpoint():
+    daemon = knowing(watching(READY), ROWS).sees(LEAVING, streaming())
+    assert daemon.answered(Checkpoint, Checkpointed(WORDS, Inventory())).asked(Fence)
+
+
+def test_shutdown_passes_over_the_standby_that_would_break_a_backup():
+    daemon = watching(replace(TRIO, can_rejoin=True)).sees(LEAVING, streaming(), streaming())
+    daemon.answered(Checkpoint, Checkpointed(WORDS, Inventory(), ((PG2, "pg2 lacks WAL"),)))
+    daemon.fenced(control=ControlState.SHUT_DOWN, checkpoint=HERE - 100)
+    assert daemon.froze({PG2: HERE, PG3: HERE}).state.candidate == PG3
+
+
+@pytest.mark.parametrize(("request_", "successors"), [({}, ()), ({"lose_slots": True}, (PG2,))])
+def test_rolling_restart_restarts_a_primary_with_rows_in_place(request_, successors):
+    command = OperatorRestarts("ann", RestartRequest(**request_), inventory=ROWS)
+    assert plan_restart(watching(READY).machine, command, READY).successors == successors
+
+
+def test_rolling_reboot_is_refused_for_rows():
+    command = OperatorRestarts("ann", RestartRequest(reboot=True), inventory=ROWS)
+    assert "add --lose-slots" in plan_restart(watching(READY).machine, command, READY)
+
+
+def failed_over(policy=READY, confirmed=CONFIRMED, **fence):
+    cluster = reported(policy, GateState.NONE).sees(dead(), cut_off()).sees(dead(), cut_off())
+    cluster.promotes_pg2(confirmed, **fence).answered(Redirect, NotConfigured(WORDS))
+    return cluster.sees(dead(), healthy(timeline=2))
+
+
+def has_loss_problem(cluster):
+    return any(p["subject"] == "data_loss" for p in cluster.status()["verdict"]["problems"])
+
+
+def report_of(cluster):
+    number = cluster.machine.epoch
+    return markdown("main", number, [(r.at, r.entry) for r in cluster.happened[number]])
+
+
+@pytest.mark.parametrize("files", [FILES, None])
+def test_table_that_no_inspection_has_seen_is_named_and_degrades_until_ack(files):
+    cluster = failed_over(unlogged_files=files)
+    cluster.answered(Thaw, Thawed(WORDS)).answered(
+        PreparePrimary, PrimaryPrepared(WORDS, emptied=ROWS)
+    )
+    assert "public.staging (in shop) is empty on pg2" in report_of(cluster)
+    assert "succeeded" not in report_of(cluster)
+    assert has_loss_problem(lasting(cluster.restarted(), dead(), healthy(timeline=2)))
+    assert not has_loss_problem(cluster.told(OperatorAcknowledges("ann")))
+
+
+def test_accepted_loss_is_reported_but_needs_no_ack():
+    policy = replace(READY, accepted_losses=frozenset({"unreplicated_data"}))
+    cluster = failed_over(policy, unlogged_files=FILES)
+    assert "completed with data loss" in report_of(cluster)
+    assert not has_loss_problem(cluster)
+
+
+@pytest.mark.parametrize("lost_bytes", [0, 500])
+def test_lost_wal_degrades_the_verdict(lost_bytes):
+    end = WalEnd(Timeline(1), Lsn(HERE + lost_bytes - 40), Lsn(HERE + lost_bytes))
+    confirmed = replace(CONFIRMED, switch_point=Lsn(HERE))
+    cluster = failed_over(confirmed=confirmed, wal_end=end, unlogged_files=())
+    assert has_loss_problem(cluster) == bool(lost_bytes)
+    assert ("succeeded" in report_of(cluster)) != bool(lost_bytes)
+
+
+def test_slot_that_a_promotion_by_hand_loses_is_remembered():
+    daemon = watching(replace(READY, mode=Mode.OBSERVE), primary=healthy(slots=(CDC,)))
+    (loss,) = lasting(daemon, dead(), healthy(timeline=2)).machine.memory.losses
+    assert [item.name for item in loss.objects.objects] == ["cdc"]
