@@ -93,7 +93,9 @@ class Cluster:
         if method == "GET":
             return 200, {"clusters": [self.status]} if where.endswith("clusters") else self.status
         name = where.rpartition("/")[2]
-        command = COMMANDS[name.replace("rehearsal", "failover")]("ann", body)
+        body = dict(body)
+        rehearsed = "switchover" if body.pop("switchover", False) else "failover"
+        command = COMMANDS[name.replace("rehearsal", rehearsed)]("ann", body)
         refused = command_refusal(daemon.machine, command, daemon.policy)
         if name == "rehearsal":
             return 200, {"refused": refused}
