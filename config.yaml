@@ -106,7 +106,7 @@ clusters:
                                         # this key, a keeper runs only if you write `keeper` too
     synchronous_count: 1
     synchronous_from: any               # or other_site
-    logical_slots: report               # or keep (docs/logical-slots.md)
+    logical_slots: keep                 # or report (docs/logical-slots.md)
     # keeper:                           # this host stores WAL and acknowledges commits (docs/keeper.md)
     #   directory: /var/lib/failoverd/wal   # holds table data
     #   max_size: 8GB

@@ -643,8 +643,8 @@ class Cluster(Section):
 
     The values are `any`, and `other_site` for those outside the primary's site (docs/sites.md).
     """
-    logical_slots: Literal["report", "keep"] = "report"
-    """Whether to `report` what logical slots would survive, or also `keep` them.
+    logical_slots: Literal["report", "keep"] = "keep"
+    """Whether to `keep` logical slots, or only `report` what they would survive.
 
     `keep` maintains slot synchronization on PostgreSQL 17 and later. Before that, it copies the
     slots from the old primary, which restarts the standby (docs/logical-slots.md).

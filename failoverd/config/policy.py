@@ -25,6 +25,7 @@ from failoverd.config.models import (
 )
 from failoverd.config.section import Section
 from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.facts.acceptance import is_accepted
 from failoverd.core.facts.unreplicated import UnreplicatedKind
 from failoverd.core.facts.values import NodeName, TargetName
 from failoverd.core.policy import (
@@ -36,7 +37,6 @@ from failoverd.core.policy import (
     StepLimits,
     TargetPolicy,
 )
-from failoverd.core.readiness.comparison.difference import is_accepted
 from failoverd.core.readiness.concerns import acceptance_key
 from failoverd.core.readiness.recovery_time import FailoverTiming, RungTiming
 
@@ -168,6 +168,9 @@ def to_policy(cluster: Cluster, daemon: Daemon | None = None) -> Policy:
         synchronous_managed=cluster.synchronous != "unmanaged",
         synchronous_strict=cluster.synchronous == "strict",
         keeper=cluster.keeper is not None,
+        accepted_subscriptions=tuple(
+            key for key in cluster.accept_differences if key.lower().startswith("subscription:")
+        ),
         keeps_slots=cluster.logical_slots == "keep",
         synchronous_count=cluster.synchronous_count,
         accepted_losses=frozenset(

@@ -201,6 +201,8 @@ class Policy:
     """Whether `synchronous` is not written (failover/default_replication.py)."""
     accepted_losses: frozenset[str] = stored(frozenset[str](), added=True)
     """The checks of unreplicated data whose warnings `accept_differences` accepts (rule 39)."""
+    accepted_subscriptions: tuple[str, ...] = stored((), added=True)
+    """The entries of `accept_differences` that let a subscription commit without waiting."""
 
     @property
     def threshold_s(self) -> float:

@@ -1,10 +1,14 @@
-"""Bring a node's slot limit, password file or WAL segment up to date (reconcile/derived.py)."""
+"""Bring up to date what a probe has found to be outdated on a node (reconcile/derived.py)."""
 
 from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
 
 from failoverd.config.conninfo import NotUnderstood, parse_conninfo
 from failoverd.config.files import SecretMissing
 from failoverd.core.facts.derived import Derived
+from failoverd.core.facts.subscriptions import Subscription
 from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginPurpose
 from failoverd.core.state.effects import Refresh
 from failoverd.core.state.results import Refreshed
@@ -14,7 +18,7 @@ from failoverd.effects.context import EffectContext, Node
 from failoverd.effects.credentials import try_login
 from failoverd.effects.logins import TrialLogin
 from failoverd.effects.repoint import CONNINFO, own_setting
-from failoverd.text import listed, size
+from failoverd.text import listed, size, visible
 
 LIMIT_S = 8.0
 
@@ -22,12 +26,14 @@ LIMIT_S = 8.0
 async def refresh(effect: Refresh, context: EffectContext) -> Refreshed:
     """Replace what is outdated. The host decides again, so this is safe to repeat."""
     attempt = Attempt(context, effect.node, "not_refreshed", effect.epoch)
-    replace = {
+    refreshes: dict[Derived, Callable[[Attempt], Awaitable[str]]] = {
         Derived.SLOT_LIMIT: _refresh_limit,
         Derived.PASSFILE: _refresh_passfile,
         Derived.WAL_SEGMENT: _switch_wal,
-    }[effect.subject]
-    return Refreshed(attempt.evidence(await replace(attempt)))
+        Derived.SUBSCRIPTIONS: partial(_synchronize_subscriptions, effect.subscriptions),
+        Derived.RESTORE_COMMAND: _correct_restore_command,
+    }
+    return Refreshed(attempt.evidence(await refreshes[effect.subject](attempt)))
 
 
 def passfile_arguments(node: Node) -> dict[str, str]:
@@ -94,3 +100,28 @@ async def _refresh_passfile(attempt: Attempt) -> str:
 async def _switch_wal(attempt: Attempt) -> str:
     attempt.done(await attempt.act_now("switch_wal", LIMIT_S))
     return f"{attempt.name} has left the WAL segment in which it was promoted"
+
+
+async def _synchronize_subscriptions(
+    subscriptions: tuple[Subscription, ...], attempt: Attempt
+) -> str:
+    names = {str(subscription.oid): visible(subscription.name) for subscription in subscriptions}
+    oids = " ".join(names)
+    answer = await attempt.act_now("synchronize_subscriptions", LIMIT_S, subscriptions=oids)
+    changed_oids = attempt.done(answer).fields.get("changed", ())
+    if not (changed := [name for oid, name in names.items() if oid in changed_oids]):
+        return f"The subscriptions of {attempt.name} were left as they are"
+    return (
+        f"Set synchronous_commit = on for the subscription{'s' * (len(changed) > 1)}"
+        f" {listed(changed)} on {attempt.name}, so that a failover loses no change"
+    )
+
+
+async def _correct_restore_command(attempt: Attempt) -> str:
+    answer = attempt.done(await attempt.act_now("correct_restore_command", LIMIT_S))
+    if answer.field("verdict") != "corrected":
+        return f"The restore_command of {attempt.name} was left as it is"
+    return (
+        f"Removed Barman's option -P from the restore_command of {attempt.name}, because a standby"
+        " could lose commits with it"
+    )

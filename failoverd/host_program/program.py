@@ -20,6 +20,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from failoverd.core.facts.barman import CORRECTED_COMMAND
 from failoverd.core.facts.dead_man import (
     ANSWER_WITHIN_S,
     ASK_EVERY_S,
@@ -59,6 +60,7 @@ LEAVING_A_PROCESS = {"dead_man_arm": "dead_man_watch", "rejoin_start": "rejoin_r
 _PLACEHOLDERS = {
     "@STATUS@": WHOLE_STATUS,
     "@LOCK_WAIT@": LOCK_WAIT,
+    "@CORRECTED_COMMAND@": CORRECTED_COMMAND,
     # These look like variables, so that shellcheck can parse them in arithmetic.
     "__ANSWER_WITHIN_S__": f"{ANSWER_WITHIN_S:g}",
     "__ASK_EVERY_CS__": f"{ASK_EVERY_S * 100:.0f}",
@@ -102,6 +104,7 @@ NEWER_ARGUMENTS = frozenset(
         "secret_logins",
         "shutdown",
         "stall",
+        "subscriptions",
         "taken_from",
         "tools_stamp",
         "unrelated_managers",

@@ -1,5 +1,7 @@
 """The queries that read a server's status, in the daemon's session or on the server's host."""
 
+from failoverd.core.facts.barman import PARTIAL
+
 STATUS = r"""
 select (select system_identifier::text from pg_control_system()) as system_identifier,
        r.in_recovery,
@@ -134,10 +136,12 @@ its application_name, so only a superuser can announce the host's shutdown.
 STATUS_IN_MEMORY = STATUS.replace("system_identifier::text from pg_control_system()", "null")
 """The status without the one column that is read from a file, for a server that cannot open any."""
 
-CATALOGS = r"""
+CATALOGS = rf"""
 select case when current_setting('server_version_num')::int >= 150000 then
        (select sum(pg_stat_get_db_xact_rollback(oid))::int8 from pg_database) end as rollbacks,
        (select max(age(datfrozenxid)) > 2000000000 from pg_database) as is_near_wraparound,
+       exists (select from pg_replication_origin) as has_origins,
+       current_setting('restore_command') ~ '{PARTIAL}' as fetches_partial_wal,
        case when not r.in_recovery then
        (select array_agg(datname::text order by datname)
           from pg_db_role_setting join pg_database on oid = setdatabase
@@ -166,8 +170,8 @@ select case when current_setting('server_version_num')::int >= 150000 then
                       and setdatabase in
                           (0, (select oid from pg_database where datname = current_database())))) b
          where b.value not in ('on', 'true', 'yes', '1') and not pg_is_in_recovery()) defaults
-"""
-"""The part of the status that needs catalogs."""
+"""  # noqa: S608 - constants
+"""The part of the status that needs catalogs. Every subscription has a replication origin."""
 
 LOCK_WAIT = r"""
 select chain.pid, a.state <> 'active' as is_idle,

@@ -22,7 +22,7 @@ class Symptoms:
     """The standbys that receive no WAL."""
     is_disk_full: bool = False
     defaults: tuple[object, ...] = ()
-    """The settings of roles and databases that prevent or weaken commits."""
+    """The settings that prevent, weaken or endanger commits, such as those of roles."""
     slots: tuple[object, ...] = ()
     """The state of each server's logical slots, and the primary's slots that exceed their limit."""
     installation: tuple[object, ...] = ()
@@ -42,6 +42,13 @@ def symptoms(machine: Machine, ongoing: Ongoing) -> Symptoms:
     server = None if report is None else report.server or report.last_server
     commit_defaults = () if server is None else server.sync_bypasses + server.remote_apply_defaults
     defaults = () if server is None else (*server.read_only_databases, *commit_defaults)
+    subscriptions = () if server is None else server.subscriptions
+    restoring = (
+        node
+        for node, seen in sorted(machine.view.nodes.items())
+        if (facts := seen.server or seen.last_server) is not None and facts.fetches_partial_wal
+    )
+    defaults = (*defaults, *subscriptions, *sorted(machine.synchronized_subscriptions), *restoring)
     slots = (
         (node, slot.name, slot.temporary, slot.failover, slot.wal_status == LOST)
         for node, seen in sorted(machine.view.nodes.items())

@@ -12,6 +12,7 @@ from typing import Any
 from failoverd.core.facts.cluster import LockWait
 from failoverd.core.facts.values import Instant
 from failoverd.host_program.status_query import CATALOGS, LOCK_WAIT
+from failoverd.probe.subscriptions import SubscriptionProbe
 from failoverd.transport.host_facts import lock_wait
 from failoverd.transport.postgres import SqlSession
 
@@ -26,6 +27,7 @@ class CatalogProbe:
         self.row: Mapping[str, Any] = {"rollbacks": None}
         self._version: object = None
         self._failed_at = -math.inf
+        self._subscriptions = SubscriptionProbe()
 
     def expire(self) -> None:
         self._version, self._failed_at = None, -math.inf
@@ -47,11 +49,14 @@ class CatalogProbe:
         if now - self._failed_at < RETRY_S or (version == self._version and not is_due):
             return True
         answer = await session.again(CATALOGS, timeout_s=timeout_s)
-        if answer.ok:
-            self.row, self._version = answer.row, version
-        else:
+        if not answer.ok:
             self._failed_at = now
-        return answer.ok
+            return False
+        row = dict(answer.row)
+        if row.get("has_origins"):
+            row["subscriptions"] = await self._subscriptions.read(session, status, now, timeout_s)
+        self.row, self._version = row, version
+        return True
 
 
 async def find_lock_wait(session: SqlSession, timeout_s: float) -> LockWait | None:

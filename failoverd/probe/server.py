@@ -38,6 +38,7 @@ from failoverd.probe.activity import ActivityProbe
 from failoverd.probe.catalogs import CatalogProbe, find_lock_wait
 from failoverd.probe.commit_wait import sees_commit_wait
 from failoverd.probe.last_login import LastLogin
+from failoverd.probe.subscriptions import parse_subscriptions
 from failoverd.transport.budget import MOST_UNANSWERED, Purpose
 from failoverd.transport.error_outcomes import CANNOT_CONNECT_NOW
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
@@ -127,6 +128,8 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
         upstream_host=upstream_host,
         upstream_port=upstream_port,
         settings_loaded=row.get("settings_loaded") or "",
+        subscriptions=parse_subscriptions(row.get("subscriptions")),
+        fetches_partial_wal=bool(row.get("fetches_partial_wal")),
     )
 
 

@@ -196,6 +196,7 @@ def test_configuration_schema_is_compatible(still_there):
     # An existing cluster keeps its replication: tests/unit/daemon/test_cluster_setup.py.
     current["$defs"]["Cluster"]["properties"]["synchronous"]["default"] = "unmanaged"
     # The changelog lists these changed defaults, each with the line that restores the earlier one.
+    current["$defs"]["Cluster"]["properties"]["logical_slots"]["default"] = "report"
     for section, key, earlier in (
         ("detection", "fresh_interval", "1s"),
         ("fencing", "ladder", ["stop"]),

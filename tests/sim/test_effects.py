@@ -34,6 +34,8 @@ UNREACHED_VERBS = {
     "bypass_truncated": "there is no archive",
     "search_archive": "there is no archive",
     "advance_slots": "no copy of a slot is temporary",
+    "synchronize_subscriptions": "there is no subscription",
+    "correct_restore_command": "there is no archive",
     "page_positions": "there are no tables",
     "relation_names": "there are no tables",
     "next_start": "a command sends it, not an effect",

@@ -29,6 +29,7 @@ def query_result(**overrides):
         "slot_limit": "", "free_slots": 10, "unlimited_slots_mb": 0, "logical_slots": [],
         "apply_delay": None, "replay_paused": False, "synchronous_commit": "on",
         "keeper_acknowledges": False, "own_slot_limit": None, "flush_lag_s": None,
+        "allows_logical_slots": False, "restores_from_barman": False,
         **overrides,
     }  # fmt: skip
 

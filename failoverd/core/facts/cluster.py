@@ -15,6 +15,7 @@ from failoverd.core.facts.derived import Derived
 from failoverd.core.facts.reserved_names import COPY_CLIENTS
 from failoverd.core.facts.safeguards import Safeguard
 from failoverd.core.facts.storage import stored
+from failoverd.core.facts.subscriptions import Subscription
 from failoverd.core.facts.values import (
     Epoch,
     Instant,
@@ -349,6 +350,9 @@ class ServerFacts:
     """Where `synchronous_commit` is `remote_apply`. The keeper cannot acknowledge such commits."""
     stays_read_only: bool = stored(False, added=True)
     """`default_transaction_read_only` on a standby, which its promotion does not turn off."""
+    subscriptions: tuple[Subscription, ...] = stored((), added=True)
+    fetches_partial_wal: bool = stored(False, added=True)
+    """Whether `restore_command` passes the option --partial to Barman."""
 
     @property
     def is_unused(self) -> bool:

@@ -14,3 +14,7 @@ class Derived(enum.StrEnum):
     """A standby's copy of the replication password."""
     WAL_SEGMENT = "wal_segment"
     """The primary's WAL segment, if it contains the last fork. The daemon determines this one."""
+    SUBSCRIPTIONS = "subscriptions"
+    """The `synchronous_commit` of the primary's subscriptions, as a poll shows it."""
+    RESTORE_COMMAND = "restore_command"
+    """A `restore_command` with Barman's option --partial, as a poll shows it."""

@@ -1,4 +1,4 @@
-"""Carry logical slots through a change of primary, with `logical_slots: keep` (rule 28).
+"""Carry logical slots through a change of primary (rule 28).
 
 Before PostgreSQL 17, the slots are salvaged once the candidate has all of the fenced primary's WAL.
 That restarts the candidate, so it happens before a promotion is requested. The old primary is then

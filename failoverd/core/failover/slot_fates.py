@@ -13,7 +13,7 @@ from failoverd.core.facts.logical_slots import (
     logical,
     obstacle_to,
 )
-from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
+from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
 from failoverd.core.facts.values import NodeName
 from failoverd.core.state.effects import MaintainSlots
 from failoverd.core.state.events import Trigger
@@ -102,7 +102,34 @@ def left_behind(machine: Machine) -> Inventory:
     state = _promotion(machine)
     inventory = machine.memory.inventory.with_files(state.proof.unlogged_files if state else None)
     inventory = inventory.without(UnreplicatedKind.UNINSPECTED_DISK).with_slots(slot_fates(machine))
+    inventory = _with_candidates_subscriptions(inventory, machine)
     return inventory.affected(has_all_wal=_promotes_with_all_wal(machine))
+
+
+def _with_candidates_subscriptions(inventory: Inventory, machine: Machine) -> Inventory:
+    """List the subscriptions that may have confirmed a change which the candidate lacks.
+
+    The candidate's own catalog is more recent than the inventory. If a subscription waits there,
+    the candidate also has whatever it applied before it began to wait.
+    """
+    state = _promotion(machine)
+    report = None if state is None else machine.view.report(state.candidate)
+    if state is None or report is None or not (server := report.server or report.last_server):
+        return inventory
+    is_guaranteed = state.loss.nothing and not state.loss.unverified
+    known = {
+        Unreplicated(UnreplicatedKind.SUBSCRIPTION, each.name, each.database): each.waits
+        for each in server.subscriptions
+        if each.waits is not None or not is_guaranteed
+    }
+    names = {item.name for item in known}
+    others = (
+        item
+        for item in inventory.objects
+        if item.kind is not UnreplicatedKind.SUBSCRIPTION or item.name not in names
+    )
+    at_risk = (item for item, waits in known.items() if not (waits and is_guaranteed))
+    return replace(inventory, objects=(*others, *at_risk))
 
 
 def with_slot_fates(machine: Machine, before: Machine, node: NodeName) -> Machine:

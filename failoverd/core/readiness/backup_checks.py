@@ -12,6 +12,7 @@ from failoverd.core.diagnosis.consumer_slots import (
     retaining_slot,
     unretained_consumers,
 )
+from failoverd.core.facts.barman import PARTIAL
 from failoverd.core.facts.cluster import Slot
 from failoverd.core.facts.logical_slots import LOST
 from failoverd.core.facts.values import NodeName
@@ -101,21 +102,15 @@ def _invalidation(primary: NodeName, slot: Slot) -> Check | None:
     return None
 
 
-_PARTIAL = "((barman-wal-restore|get-wal)[^;|&]*) (-[zj]*P[zj]*|--part[a-z]*)(?![A-Za-z-])"
-"""Matches Barman's option --partial, in Python and in PostgreSQL. Group 1 precedes the option."""
-
-
 def partial_segment_fault(node: NodeName, restore_command: str, version: int) -> Check | None:
     """Return a failure if Barman may return the segment that it is still receiving.
 
-    Barman pads that segment to its full size, and writes the option into `restore_command` itself
-    during a restore. A standby asks the archive as soon as its stream ends, and replaces its own
-    copy with the answer. Source: KeepFileRestoredFromArchive in xlogarchive.c.
+    The daemon removes that option, unless it is paused or the host's scripts are too old.
     """
-    if not re.search(_PARTIAL, restore_command):
+    if not re.search(PARTIAL, restore_command):
         return None
     # The server edits the command, which may contain a secret.
-    edited = f"regexp_replace(current_setting($$restore_command$$), $${_PARTIAL}$$, $$\\1$$)"
+    edited = f"regexp_replace(current_setting($$restore_command$$), $${PARTIAL}$$, $$\\1$$, $$g$$)"
     statement = f"select format($$alter system set restore_command = %L$$, {edited})"
     command = f"psql -XAtc {shell_word(statement)} | psql && {psql(RELOAD)}"
     note = "then restart PostgreSQL with failoverd restart" if version < 140000 else ""

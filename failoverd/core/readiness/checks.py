@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from failoverd.core.diagnosis.standby_condition import has_stream
+from failoverd.core.facts.acceptance import is_accepted
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness import access_checks as access
@@ -26,7 +27,6 @@ from failoverd.core.readiness import server_checks as server
 from failoverd.core.readiness import session_checks as session
 from failoverd.core.readiness import standby_checks as standby
 from failoverd.core.readiness import unreplicated_checks as unreplicated
-from failoverd.core.readiness.comparison.difference import is_accepted
 from failoverd.core.readiness.concerns import acceptance_key, hazard
 from failoverd.core.readiness.fixes import here
 from failoverd.core.readiness.ownership import owners_fixes

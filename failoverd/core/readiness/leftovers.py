@@ -47,7 +47,10 @@ def leftover_of(
         case SettingKind.SYNCHRONOUS:
             return _server_leftover(setting, _SYNCHRONOUS, view, memory, policy)
         case SettingKind.LOGICAL_SLOTS:
-            return _server_leftover(setting, _AWAITED_SLOTS, view, memory, policy)
+            # Every cluster has this setting by default, but it acts only on failover slots.
+            leftover = _server_leftover(setting, _AWAITED_SLOTS, view, memory, policy)
+            has_slots = any(slot.failover for slot in memory.slots)
+            return leftover if leftover and (leftover.is_known or has_slots) else None
         case SettingKind.KEEPER:
             return _keeper_leftover(setting, view, memory, policy)
         case SettingKind.HEALTH_CHECKS:

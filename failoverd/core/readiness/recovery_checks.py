@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from failoverd.core.facts.acceptance import is_accepted
 from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness import decisions
-from failoverd.core.readiness.comparison.difference import is_accepted
 from failoverd.core.readiness.concerns import acceptance_key
 from failoverd.core.readiness.fixes import Fix, as_root, here
 from failoverd.core.readiness.survey import (

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from failoverd.core.facts.acceptance import is_accepted
 from failoverd.core.facts.cluster import SyncBypass
 from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness import decisions
-from failoverd.core.readiness.comparison.difference import is_accepted
 from failoverd.core.readiness.fixes import RELOAD, Fix, as_postgres, here, psql
 from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, passes, warns
 from failoverd.text import listed, sql_identifier, they, visible

@@ -197,7 +197,7 @@ def _salvage_prospect(slot: Slot, view: ClusterView, memory: Memory, policy: Pol
 
 _UPGRADE = here("upgrade to PostgreSQL 17 or later")
 _SALVAGE = here("configure failover.salvage: true", "and make `stop` the first fencing method")
-_KEEP = here("add logical_slots: keep to the configuration file", "then run: failoverd reload")
+_KEEP = here("remove logical_slots: report from the configuration", "then run: failoverd reload")
 _AUTOMATIC = here("wait until the standby keeps up", "if this persists, see failoverd's log")
 
 

@@ -1,4 +1,4 @@
-"""Refresh what a routine probe has found to be outdated on a node's host.
+"""Refresh what a probe has found to be outdated on a node or its host.
 
 A refresh is requested for as long as the latest probe calls for it.
 
@@ -15,7 +15,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from failoverd.core.facts.acceptance import is_accepted
+from failoverd.core.facts.cluster import ServerFacts
 from failoverd.core.facts.derived import Derived
+from failoverd.core.facts.subscriptions import Subscription
 from failoverd.core.facts.values import Now
 from failoverd.core.policy import Policy
 from failoverd.core.state.effects import Refresh
@@ -42,15 +45,44 @@ def refresh_effects(machine: Machine, policy: Policy) -> Iterator[Refresh]:
         primary = machine.primary_report
         attempt = int(primary.began_at // RETRY_S)
         yield Refresh(primary.name, machine.epoch, Derived.WAL_SEGMENT, attempt)
+    if subscriptions := _subscriptions_to_synchronize(machine, policy):
+        primary = machine.primary_report
+        attempt = int(primary.began_at // RETRY_S)
+        yield Refresh(primary.name, machine.epoch, Derived.SUBSCRIPTIONS, attempt, subscriptions)
     for node in policy.nodes:
         report = machine.view.report(node)
-        facts = report.host.facts
-        if facts is None or not facts.outdated or report.server is None:
+        facts, server = report.host.facts, report.server
+        if facts is None or server is None or not (facts.outdated or server.fetches_partial_wal):
             continue
         is_busy = node in machine.jobs or node in machine.saved or machine.kept_out(node)
-        if not is_busy and machine.synchronous is None:
-            for subject in sorted(facts.outdated):
-                yield Refresh(node, machine.epoch, subject, int(facts.seen_at // RETRY_S))
+        if is_busy or machine.synchronous is not None:
+            continue
+        for subject in sorted(facts.outdated):
+            yield Refresh(node, machine.epoch, subject, int(facts.seen_at // RETRY_S))
+        if _needs_other_restore_command(server) and node not in machine.memory.maintenance:
+            attempt = int(server.seen_at // RETRY_S)
+            yield Refresh(node, machine.epoch, Derived.RESTORE_COMMAND, attempt)
+
+
+def _subscriptions_to_synchronize(machine: Machine, policy: Policy) -> tuple[Subscription, ...]:
+    """Return the primary's subscriptions that may confirm a change before a receiver has it."""
+    server = machine.view.server(machine.memory.primary)
+    if server is None or server.in_recovery or not policy.synchronous_managed:
+        return ()
+    return tuple(
+        subscription
+        for subscription in server.subscriptions
+        if not subscription.waits
+        if subscription.waits is False or subscription.oid not in machine.synchronized_subscriptions
+        if not is_accepted(subscription.key, policy.accepted_subscriptions)
+    )
+
+
+def _needs_other_restore_command(server: ServerFacts) -> bool:
+    """Return whether to remove Barman's option. A recovery to a target may need it."""
+    is_restoring = server.in_recovery and server.recovery_target
+    is_corrected = "restore_command" in server.pending_restart
+    return server.fetches_partial_wal and not (is_restoring or is_corrected)
 
 
 def _could_diverged_node_connect(machine: Machine) -> bool:
@@ -66,9 +98,12 @@ def _could_diverged_node_connect(machine: Machine) -> bool:
 
 
 def record_refresh(machine: Machine, reply: Replied, effect: Refresh, _now: Now) -> Machine:
-    """Record that the primary has left the segment of its fork. A probe shows any other result."""
+    """Record the results that no probe shows."""
     is_current = (effect.node, effect.epoch) == (machine.memory.primary, machine.epoch)
     is_done = is_current and isinstance(reply.result, Refreshed)
+    if is_done and (unread := {each.oid for each in effect.subscriptions if each.waits is None}):
+        synchronized = machine.synchronized_subscriptions | unread
+        return replace(machine, synchronized_subscriptions=synchronized)
     if not (is_done and effect.subject is Derived.WAL_SEGMENT):
         return machine
     return replace(machine, memory=replace(machine.memory, may_have_diverged_peer=False))

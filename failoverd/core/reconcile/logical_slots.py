@@ -1,13 +1,13 @@
 """Keep failover slots synchronized, and their consumers behind the standbys (rule 28).
 
 `synchronized_standby_slots` waits for all the slots that it names, so one dead standby stops every
-consumer. With `logical_slots: keep` it therefore names only the standbys that keep up. Before a
-name is removed, the journal records that consumers no longer wait for that standby.
+consumer. It therefore names only the standbys that keep up. Before a name is removed,
+the journal records that consumers no longer wait for that standby.
 
 Only candidates that stream from the primary are set up. PostgreSQL cannot synchronize slots from a
 standby, and the feedback of a standby that is never promoted would hold back VACUUM for nothing.
 
-Without that key, the setting is only observed. Without logical slots, nothing here runs.
+With `logical_slots: report`, the setting is only observed. Without logical slots, nothing runs.
 """
 
 from __future__ import annotations

@@ -150,7 +150,7 @@ TRAITS: Mapping[type[effects.Effect], EffectTraits] = {
         "note on its host that {node} is the primary",
         Queue.DEAD_MAN, Awaited.BY_JOB, Starts.NEVER),
     effects.Refresh: EffectTraits(
-        "update the slot limit, the password file or the WAL segment of {node}",
+        "update a setting, the password file or the WAL segment of {node}",
         Queue.NONE, Awaited.BY_JOB, Starts.NEVER),
     effects.Restart: EffectTraits(
         "start {node}",

@@ -14,6 +14,7 @@ from failoverd.core.facts.cluster import Slot
 from failoverd.core.facts.derived import Derived
 from failoverd.core.facts.evidence import FenceProof, SavedSettings, WalEnd
 from failoverd.core.facts.storage import stored
+from failoverd.core.facts.subscriptions import Subscription
 from failoverd.core.facts.values import Epoch, Lsn, NodeName, TargetName, Timeline, TimelineHistory
 from failoverd.core.state.rebuild import RebuildRequest
 
@@ -404,6 +405,7 @@ class Refresh(OnNode):
     subject: Derived
     period: int
     """A number that rises with time, so that a failed request is repeated."""
+    subscriptions: tuple[Subscription, ...] = stored((), added=True)
 
 
 @dataclass(frozen=True, slots=True)

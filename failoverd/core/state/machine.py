@@ -196,6 +196,10 @@ class Machine:
     slot_changes: Mapping[NodeName, SlotChange] = stored(
         factory=dict[NodeName, SlotChange], added=True, on_restart=CLEAR
     )
+    synchronized_subscriptions: frozenset[int] = stored(
+        frozenset[int](), added=True, on_restart=CLEAR
+    )
+    """The OIDs of the subscriptions that were made to wait, if a poll cannot show that."""
     wal_retention: Mapping[NodeName, WalRetention] = stored(
         factory=dict[NodeName, WalRetention], added=True, on_restart=CLEAR
     )

@@ -15,7 +15,7 @@ made_of() {
 made_of '0-9' count epoch expires fast_seconds hold immediate_seconds inline limit sent since start_seconds \
 	command_seconds system_identifier tablespaces timeline total ttl
 made_of '0-9' rate request stall
-made_of '0-9 ' pids
+made_of '0-9 ' pids subscriptions
 made_of '0-9.' seconds
 made_of '0-9./' address
 made_of '0-9A-Fa-f/' oldest_wal start taken_from until

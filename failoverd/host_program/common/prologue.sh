@@ -36,7 +36,7 @@ unset PGHOST PGHOSTADDR PGPORT PGUSER PGDATABASE PGPASSWORD PGPASSFILE PGSERVICE
 : "${FD_limit=3600}" "${FD_source_conninfo=}" "${FD_secret_passfile=}" "${FD_secret_settings=}" "${FD_forward=}"
 : "${FD_request=}" "${FD_stall=600}" "${FD_rate=}" "${FD_in_place=}" "${FD_again=}" "${FD_restore=}" "${FD_copy_command=}"
 : "${FD_copy_from=}" "${FD_copy_conninfo=}" "${FD_locations=}" "${FD_wal_location=}" "${FD_behind=}" "${FD_shutdown=}"
-: "${FD_taken_from=}"
+: "${FD_taken_from=}" "${FD_subscriptions=}"
 : "${FD_file=}" "${FD_lines=}" "${FD_address=}" "${FD_interface=}" "${FD_root=}" "${FD_ask=yes}"
 : "${FD_secret_logins=}" "${FD_certificates=}" "${FD_consumers=}" "${FD_tools_stamp=}" "${FD_pages=}" "${FD_oldest_wal=}"
 

@@ -160,3 +160,18 @@ search_back_to() {
 	done
 	return 1
 }
+
+# Remove Barman's option --partial from restore_command (core/facts/barman.py).
+verb_correct_restore_command() {
+	may_act
+	corrected=$(
+		sql 3 <<'END'
+@CORRECTED_COMMAND@
+END
+	) || not_done not_corrected "$(complaint "$corrected")"
+	[ -n "$corrected" ] || finish 0 current ""
+	case $corrected in *"$LINE_END"*) not_done not_corrected "restore_command contains a line break" ;; esac
+	write_settings "$(set_to restore_command "$corrected")" || not_done not_corrected "$(unwritten "$DATA/postgresql.auto.conf")"
+	output=$(reload true) || not_done not_corrected "$(complaint "$output")"
+	finish 0 corrected ""
+}

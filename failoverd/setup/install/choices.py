@@ -12,7 +12,6 @@ from failoverd.setup.install.access import Access, choose_access
 from failoverd.setup.install.answers import gather_answers
 from failoverd.setup.install.discovery import Discovery
 from failoverd.setup.install.draft import Draft, draft_configuration
-from failoverd.setup.install.offers import with_kept_slots
 from failoverd.setup.install.recovery_option import (
     with_accepted_absence_of_gate,
     with_recovery_option,
@@ -59,5 +58,4 @@ def make_choices(run: Run, discovery: Discovery) -> Choices:
     draft = with_recovery_option(draft, is_wanted=options.auto_recovery)
     if options.start_gate is False and not any(m.host.has_start_gate for m in safeguards.servers):
         draft = with_accepted_absence_of_gate(draft)
-    draft = with_kept_slots(dialogue, draft, servers[0])
     return Choices(answers.templates, draft, access, safeguards)

@@ -41,8 +41,6 @@ class Draft:
     """The nodes that the previous failover manager's files describe."""
     drops_mode: bool = False
     """Whether to remove `failover.mode` from an existing file, which makes failovers automatic."""
-    keeps_slots: bool = False
-    """Whether `text` has gained `logical_slots: keep`."""
     recovery_changes: tuple[str, ...] = ()
     """What the options for recovery and the start gate have changed in `text`."""
 

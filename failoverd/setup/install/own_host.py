@@ -8,7 +8,6 @@ from failoverd.setup.editing.config_edit import load_text
 from failoverd.setup.editing.yaml_edit import without
 from failoverd.setup.hosts import keeper_service
 from failoverd.setup.hosts.shell import SetupError, Shell
-from failoverd.setup.install import logical_slots
 from failoverd.setup.install.draft import Draft
 from failoverd.setup.steps import steps
 from failoverd.setup.steps.step_kinds import Kind
@@ -29,7 +28,6 @@ def final_steps(draft: Draft, local: Shell, earlier: Sequence[Step], *, starts: 
         if draft.stored:
             what = "synchronous replication" if draft.replication_settings else "settings"
             lines = [f"{path}: {what} for cluster {draft.name}", *draft.replication_settings]
-            lines += [logical_slots.SETTING] if draft.keeps_slots else []
             lines += draft.recovery_changes
             final.append(steps.edited_file("\n".join(lines), path, draft.stored, draft.text))
         if draft.drops_mode:

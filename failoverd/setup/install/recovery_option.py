@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from failoverd.config.document import ConfigurationErrors
-from failoverd.core.readiness.comparison.difference import is_accepted
+from failoverd.core.facts.acceptance import is_accepted
 from failoverd.core.readiness.recovery_checks import WITHOUT_GATE
 from failoverd.setup.editing.config_edit import load_text
 from failoverd.setup.editing.yaml_edit import flow, with_additions, without

@@ -33,6 +33,7 @@ from failoverd.setup.hosts.findings import Member, replicates_from
 from failoverd.setup.hosts.shell import SetupError
 from failoverd.setup.planning.replication_tls import tls_keys
 from failoverd.setup.steps import steps
+from failoverd.setup.steps.restore_command import restore_command_steps
 from failoverd.setup.steps.standby_slots import earlier_limit_steps
 from failoverd.setup.steps.start_gate import StartGate
 from failoverd.setup.steps.step_kinds import Kind
@@ -189,6 +190,7 @@ def steps_of(cluster: Cluster, members: Sequence[Member], secrets: Secrets) -> I
         yield from login_steps(cluster, member, secrets.public_key)
         yield steps.access_rules(member, _hba_rules(cluster, member, members))
         yield from sudo_steps(cluster, member)
+        yield from restore_command_steps(member)
     standbys = [member for member in members if not member.is_primary]
     if any(
         not (member.server.sql["slot"] or member.server.sql["keeps_wal"]) for member in standbys
@@ -339,7 +341,9 @@ def _hba_rules(cluster: Cluster, member: Member, members: Sequence[Member]) -> l
         database = cluster.replication.database
         rules += [hba_rule(database, user, other, replication=True) for other in sorted(others)]
         # A standby synchronizes slots over an ordinary connection, as the role that it streams as.
-        if cluster.logical_slots == "keep" and member.server.major >= SYNCHRONIZES_SINCE // 10000:
+        allows_slots = any(other.server.sql["allows_logical_slots"] for other in members)
+        keeps_slots = allows_slots and cluster.logical_slots == "keep"
+        if keeps_slots and member.server.major >= SYNCHRONIZES_SINCE // 10000:
             roles = {str(other.server.sql["replication_user"]) for other in members} - {user}
             roles &= set(member.server.sql["scram_replicators"])
             rules += [hba_rule(database, r, a) for r in sorted(roles) for a in sorted(others)]

@@ -20,6 +20,7 @@ from tests.lab.harness.operators.removed_settings import (
     refused_steps,
     reported_fixes,
     wait_until_well,
+    write_key,
     write_unmanaged,
 )
 from tests.lab.harness.services import balancer, name_server, pooler
@@ -58,16 +59,16 @@ def test_standby_that_was_down_is_reported_when_it_returns_with_the_setting(lab)
 def test_logical_slots_stop_waiting_for_the_standby(lab):
     pg1, _ = servers = start_publishers(lab, host_of(18, programs_only=True))
     pg1.sql("select pg_create_logical_replication_slot('feed', 'test_decoding', failover => true)")
-    cluster, monitor = planned(lab, servers=servers, rate=20, logical_slots="keep"), lab.monitor
+    cluster, monitor = planned(lab, servers=servers, rate=20), lab.monitor
     pg1.wait_for_sql(SLOTS, "pg2")
-    complete = drop_keys(monitor, "logical_slots")
+    complete = write_key(monitor, "logical_slots", "report")
     paste(refused_steps(monitor), monitor, servers)
     assert pg1.sql(SLOTS) == ""
 
     (monitor.etc / "config.yaml").write_text(complete)
     monitor.failoverd("reload")
     pg1.wait_for_sql(SLOTS, "pg2")
-    drop_keys(monitor, "logical_slots")
+    write_key(monitor, "logical_slots", "report")
     restart(lab)
     paste(reported_fixes(monitor), monitor, servers)
     cluster.wait_until(

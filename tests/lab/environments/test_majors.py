@@ -194,7 +194,7 @@ def test_slot_is_kept_although_only_the_effective_wal_level_is_logical(lab):
     servers = trio_of(lab, 19)
     assert servers[0].sql("show wal_level") == "replica"
     servers[0].sql(MAKE_SLOTS.partition(";")[0])
-    cluster = planned(lab, servers=servers, logical_slots="keep")
+    cluster = planned(lab, servers=servers)
     until_synchronized(servers[0], servers[1:])
 
     cluster.pg1.kill9_all()
@@ -212,7 +212,7 @@ def test_standby_with_wal_level_replica_continues_the_slot_of_a_logical_primary(
     primary.start()
     standby.wait_until_streaming()
     primary.sql(MAKE_SLOTS.partition(";")[0])
-    cluster = planned(lab, servers=servers, logical_slots="keep")
+    cluster = planned(lab, servers=servers)
     until_synchronized(primary, [standby])
     assert "All is well" in lab.monitor.failoverd("check").stdout
 
@@ -231,7 +231,7 @@ def test_slot_that_turns_on_logical_decoding_while_the_daemon_runs_is_kept(lab):
     conninfo = standby.sql("show primary_conninfo").replace("'", "''")
     standby.sql(f"alter system set primary_conninfo = '{conninfo} dbname=postgres'")
     standby.sql("select pg_reload_conf()")
-    cluster = planned(lab, servers=servers, logical_slots="keep")
+    cluster = planned(lab, servers=servers)
     primary.sql(MAKE_SLOTS.partition(";")[0])
     until_synchronized(primary, [standby])
     assert "wal_level is not logical" not in lab.monitor.failoverd("check", check=False).stdout

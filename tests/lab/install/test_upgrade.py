@@ -241,6 +241,36 @@ def test_asynchronous_cluster_fails_over_after_the_upgrade_and_loses_nothing_onc
     assert not any(cluster.lost_commits(client, converted_at) for client in cluster.clients)
 
 
+def test_upgrade_alone_keeps_a_logical_slot_and_setup_protects_a_subscription(lab):
+    cluster = installed(lab, debian_package_of(BEFORE_SYNCHRONOUS_DEFAULT))
+    pg1, pg2 = cluster.servers
+    for server in cluster.servers:
+        server.sql("alter system set wal_level = logical")
+        server.systemctl("restart", server.service)
+    pg2.wait_until_streaming()
+    set_up(cluster)
+    cluster.start_clients(reconnect_pause_s=0.5)
+    pg1.sql("create table orders (id int)")
+    pg1.sql("select pg_create_logical_replication_slot('feed', 'test_decoding')")
+    pg1.sql("create subscription prices connection '' publication p with (connect = false)")
+    upgrade_package(cluster, cluster.monitor)
+    cluster.wait_until(
+        lambda: "survives a crash" in cluster.monitor.failoverd_output("status"),
+        PATIENCE_S,
+        "the slot would be kept",
+    )
+    pg1.sql("insert into orders values (1)")
+    pg1.kill9_all()
+    cluster.wait_until(lambda: cluster.primary is pg2, RECOVERY_S, "pg2 takes over")
+    pg2.sql("insert into orders values (2)")
+    orders = "pg_logical_slot_get_changes('feed', null, null) where data ^@ 'table public.orders'"
+    assert pg2.sql(f"select count(*) from {orders}") == "2"
+
+    wait_for_rejoin(cluster)
+    run_setup(cluster.monitor, check=False)
+    pg2.wait_for_sql("select subsynccommit from pg_subscription", "on", RECOVERY_S)
+
+
 def test_converted_cluster_is_downgraded_to_the_journal_from_before_the_upgrade(lab):
     cluster = asynchronous_cluster(lab)
     cluster.monitor.failoverd("switchover", "--yes", timeout_s=120)

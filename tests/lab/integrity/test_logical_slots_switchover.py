@@ -1,4 +1,4 @@
-"""A switchover drains the consumer of a logical slot, drops the slot, and reports the repair."""
+"""With `logical_slots: report`, a switchover drains a slot, drops it, and reports the repair."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_switchover_drains_and_names_logical_slot(lab):
         host.pg_ctl_stop()
         host.start()
     pg2.wait_until_streaming()
-    cluster = planned(lab, servers=servers, rate=20)
+    cluster = planned(lab, servers=servers, rate=20, logical_slots="report")
     reader = subscriber_of(lab, pg1, pg2)
     assert SLOT in wait_for_finding(lab, "unreplicated_data")["sentence"]
     assert SLOT in lab.monitor.failoverd("switchover", "--dry-run", check=False).stdout

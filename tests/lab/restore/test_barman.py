@@ -109,12 +109,12 @@ def test_barman_follows_both_changes_of_primary_and_restores_across_them(lab):
     pg1.sql("delete from steps")
     barman.wait_until_complete(pg1)
     barman.wait_until_complete(pg1)  # Barman is now a whole segment beyond the restore's target.
-    assert "asks Barman for incomplete segments" in restore(cluster, barman, before)
+    assert "asks Barman for incomplete segments" not in restore(cluster, barman, before)
     assert (pg1.sql(STEPS), pg1.sql(TIMELINE)) == ("failover, switchover", "00000004")
+    assert {server.sql("show restore_command") for server in cluster.servers} == {RESTORE_COMMAND}
     checks = run(cluster, "check")
     for fix in (*fixes(checks, "FAIL"), *fixes(checks, "warn")):
         cluster.server(fix.host).run(["sh", "-ec", fix.words], user=fix.user)
-    assert {server.sql("show restore_command") for server in cluster.servers} == {RESTORE_COMMAND}
     assert "FAIL" not in run(cluster, "check")
 
     assert "The consumer of the slot barman has not resumed" in run(cluster, "status")

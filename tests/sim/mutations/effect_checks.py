@@ -24,7 +24,7 @@ WITHOUT_DEFECT = {
     "prepare_primary": 12,
     "primary_record": 2,
     "promote": 15,
-    "refresh": 9,
+    "refresh": 13,
     "rejoin": 24,
     "repoint": 11,
     "retain_wal": 2,

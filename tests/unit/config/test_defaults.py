@@ -24,6 +24,7 @@ EARLIER = (
     "detection: {fresh_interval: 1s}",
     "failover: {max_commit_stall: null, cooldown_mode: strict, restart_without_standbys: false}",
     "fencing: {ladder: [stop]}",
+    "logical_slots: report",
     "rebuild: {automatic: false}",
     'replication: {user: ""}',
 )

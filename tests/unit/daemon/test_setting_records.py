@@ -87,7 +87,7 @@ def test_reload_that_leaves_a_trap_is_refused(configured, before, after, named):
     ("before", "after"),
     [
         ({"synchronous": "strict"}, {"synchronous": "managed"}),
-        ({"logical_slots": "keep"}, {}),
+        ({}, {"logical_slots": "report"}),
         (redirect({"haproxy": HAPROXY}), redirect({"name": "east", "haproxy": HAPROXY})),
         (redirect({"haproxy": HAPROXY}), redirect({"haproxy": {**HAPROXY, "socket": "/new"}})),
         ({"failover": {"mode": "observe"}, **redirect({"haproxy": HAPROXY})}, {}),

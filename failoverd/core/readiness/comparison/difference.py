@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from dataclasses import dataclass
-from fnmatch import fnmatchcase
 
+from failoverd.core.facts.acceptance import is_accepted
 from failoverd.core.readiness.fixes import Fix
 
 
@@ -68,14 +68,6 @@ class Difference:
         is_version = self.key.startswith("collation_versions:")
         keys = (self.key, "collation_versions") if is_version else (self.key,)
         return any(is_accepted(key, patterns) for key in keys)
-
-
-def is_accepted(key: str, patterns: Iterable[str]) -> bool:
-    """Return whether an entry of `accept_differences` matches the key. Only `*` is a wildcard."""
-    return any(
-        fnmatchcase(key.lower(), pattern.lower().replace("[", "[[]").replace("?", "[?]"))
-        for pattern in patterns
-    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -154,7 +154,7 @@ def start_capture(
         servers[0].sql(f"create database {database} template postgres")
         servers[1].wait_for_sql(f"select 1 from pg_database where datname = '{database}'", "1")
     balancer.Balancer(lab).start()
-    settings = {"logical_slots": "keep", "redirect": [balancer.target()], "dead_man": dead_man}
+    settings = {"redirect": [balancer.target()], "dead_man": dead_man}
     capture = Capture(planned(lab, servers=servers, rate=20, **settings), connector)
     connector.run(["sh", "-c", "cat >/tmp/script"], input=SCRIPT)
     pgbench = [f"{DatabaseHost.bin_dir}/pgbench", "-n", "-c4", "-T3600", "-f/tmp/script"]

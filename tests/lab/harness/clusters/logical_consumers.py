@@ -192,5 +192,4 @@ def feeding(
     ):
         command = ["sh", "-c", LOOP, program, f"{reader.bin_dir}/{program}", *words, conninfo]
         reader.run(["setsid", "-f", *command], user="postgres")
-    settings = {"logical_slots": "keep", **sections}
-    return Feeding(planned(lab, servers=servers, rate=50, **settings), reader)
+    return Feeding(planned(lab, servers=servers, rate=50, **sections), reader)

@@ -82,3 +82,13 @@ def reported_fixes(monitor: Monitor) -> list[str]:
     fixes = re.search(rf"{CHECK}: .*\n((?: +fix: .*\n)+)", output)
     assert fixes, output
     return [line.strip().removeprefix("fix: ") for line in fixes[1].splitlines()]
+
+
+def write_key(monitor: Monitor, key: str, value: str) -> str:
+    """Write the configuration with this key of the cluster, and return its former text."""
+    file = monitor.etc / "config.yaml"
+    before = file.read_text()
+    document = yaml.safe_load(before)
+    document["clusters"][CLUSTER][key] = value
+    file.write_text(yaml.safe_dump(document, sort_keys=False))
+    return before

@@ -313,7 +313,7 @@ BROKEN = [
          sees(PG2, slots=(Slot("old", False, "reserved", 0),))(s)),
      WARN, "holds back vacuum by 20000", "pg_drop_"),
     ("unreplicated_data", with_logical_slot, WARN, "drops the logical slot cdc", "status"),
-    ("slot_survival", with_logical_slot, WARN, "the slot cdc is lost", "slots: keep"),
+    ("slot_survival", with_logical_slot, WARN, "the slot cdc is lost", "slots: report"),
     ("archiver", of_host(PG1, unarchived=400), WARN, "400 WAL files are waiting",
      "pg_stat_archiver"),
     ("settings", setting(PG2, "track_activities", "off"), WARN, "track_activities is off",

@@ -144,3 +144,8 @@ def test_several_clusters_stay_paused_until_their_one_reload():
         "failoverd pause --cluster a", "failoverd pause --cluster b", "failoverd reload",
         "failoverd resume --cluster a", "failoverd resume --cluster b",
     ]  # fmt: skip
+
+
+def test_silent_servers_leave_nothing_behind_unless_there_is_a_failover_slot():
+    assert left(SLOTS, gone(), gone()) is None
+    assert not left(SLOTS, publisher(), gone()).is_known

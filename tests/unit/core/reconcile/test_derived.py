@@ -12,7 +12,7 @@ from failoverd.core.reconcile.derived import RETRY_S
 from failoverd.core.state.effects import Refresh
 from failoverd.core.state.events import OperatorPause
 from failoverd.core.state.jobs import Job, NodeJob
-from tests.support.builders import FAILED, PAIR, PG1, PG2
+from tests.support.builders import FAILED, PAIR, PG1, PG2, streaming
 from tests.support.lease import nodes_of
 from tests.support.unattended import Cluster, on_host
 
@@ -67,3 +67,17 @@ def test_node_with_a_job_is_left_alone():
 def test_new_journal_takes_an_epoch_that_the_hosts_accept():
     cluster = watched().sees(*outdated(epoch=Epoch(7)))
     assert {effect.epoch for effect in cluster.asked(Refresh)} == {8}
+
+
+@pytest.mark.parametrize(
+    ("facts", "is_corrected"),
+    [
+        ({}, True),
+        ({"pending_restart": ("restore_command",)}, False),
+        ({"recovery_target": True}, False),
+    ],
+)
+def test_barmans_partial_option_is_removed_unless_a_recovery_needs_it(facts, is_corrected):
+    standby = on_host(streaming(fetches_partial_wal=True, **facts), GateState.NONE)
+    expected = [(PG2, Derived.RESTORE_COMMAND)] * is_corrected
+    assert requests(watched().sees(HEALTHY[0], standby)) == expected
