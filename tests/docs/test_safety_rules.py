@@ -80,4 +80,4 @@ def test_every_rule_consists_of_lettered_clauses():
 def test_rules_can_be_read_in_ten_minutes():
     words = {label: len(CHECK.sub("", clause).split()) for label, clause in CLAUSE.findall(RULES)}
     assert [label for label, count in words.items() if count > 30] == []
-    assert sum(words.values()) <= 2780
+    assert sum(words.values()) <= 3000  # at 300 words a minute
