@@ -12,7 +12,7 @@ import random
 import subprocess
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Self
 
 from tests.lab.harness.clients.ledger import LOGIN, Ledger
@@ -34,10 +34,11 @@ from tests.lab.ways_out.events import (
     Fault,
     Pauses,
 )
-from tests.lab.ways_out.loads import Load, RunningLoad
+from tests.lab.ways_out.loads import BULK, Load, RunningLoad
 from tests.lab.ways_out.on_call import Failure, Operator
 from tests.lab.ways_out.pairs import Outcome, Result
 from tests.lab.ways_out.resources import GONE, NoEffectError
+from tests.lab.ways_out.unreplicated import PLANNED_WORK, DataOracle
 from tests.lab.ways_out.verdict import STEADY_S, Finding
 from tests.lab.ways_out.world import World
 
@@ -60,9 +61,18 @@ class DrawnCase:
     second: Event | None = None
     step: int = 0
     """The number of failoverd's step at which the second event strikes, counted from 1."""
+    planned_work: str = ""
+    """The work that precedes the events if the cluster has unreplicated data, or else ""."""
 
     @classmethod
     def of_seed(cls, seed: int) -> Self:
+        case, rng = cls._with_events(seed), random.Random(f"data {seed}")
+        # The slots of that data would retain all WAL of a bulk load, on disks in memory.
+        has_data = case.load.size != BULK and rng.random() < 0.5
+        return replace(case, planned_work=rng.choice(list(PLANNED_WORK))) if has_data else case
+
+    @classmethod
+    def _with_events(cls, seed: int) -> Self:
         rng = random.Random(f"case {seed}")
         layout = Layout(has_keeper=True, standbys=rng.choice((1, 1, 1, 1, 2)), is_default=True)
         load = Load.draw(rng)
@@ -82,7 +92,14 @@ class DrawnCase:
 
     def __str__(self) -> str:
         second = f"-at{self.step}-{self.second}" if self.second else ""
-        return f"{self.first}{second}-{self.load}-{self.layout}"
+        work = f"-after_{self.planned_work}" if self.planned_work else ""
+        return f"{self.first}{second}-{self.load}{work}-{self.layout}"
+
+    @property
+    def is_planned(self) -> bool:
+        """Whether the primary is only stopped cleanly, and perhaps started again."""
+        is_by_hand = isinstance(self.first, Commands) and self.second is None
+        return is_by_hand and not set(PROMOTIONS) & set(self.first.names)
 
     @property
     def is_single_fault(self) -> bool:
@@ -96,11 +113,15 @@ class DrawnCase:
     def play(self, world: World) -> Result:
         world.cluster.lab.allow_two_primaries("the result records them")
         world.note(str(self))
+        has_data = self.planned_work and isinstance(world.cluster, InstalledCluster)
+        data = DataOracle(world, self.planned_work) if has_data else None
+        if data and (lost := data.lost_by_planned_work):
+            return Result(Outcome.FAILED, {Finding.LOST_OBJECTS: f"{lost}"}, [], 0, 0)
         try:
             load = RunningLoad(self.load, world)
         except NoEffectError as error:
             return Result(Outcome.FAILED, {Finding.NO_EFFECT: str(error)}, [], 0, 0)
-        return _Attempt(self, world, load).play()
+        return _Attempt(self, world, load).play(data)
 
 
 def _draw_until(draw: Callable[[], Event], is_fit: Callable[[Event], bool]) -> Event:
@@ -140,7 +161,7 @@ class _Attempt:
         self._aimed_at = ""
         self._began_at = time.time()
 
-    def play(self) -> Result:
+    def play(self, data: DataOracle | None) -> Result:
         world, operator = self._world, self._operator
         self._play_events()
         world.ended_at = time.time()
@@ -156,6 +177,8 @@ class _Attempt:
             with self._requiring_effect():
                 self._load.verify()
             lost_commits = self._judge_loss()
+            for complaint in data.complaints(was_planned=self._case.is_planned) if data else ():
+                self._fail(Finding.LOST_OBJECTS, complaint)
         self._judge_primaries()
         outcome = Outcome.WITH_STEPS if operator.performed else Outcome.ALONE
         if self._failures or not has_writes:

@@ -23,6 +23,7 @@ from tests.lab.ways_out.events import (
 )
 from tests.lab.ways_out.loads import BULK, IDLE, LIGHT, TRAFFIC
 from tests.lab.ways_out.resources import CUT, ERRORS, GONE, HANGS, KINDS
+from tests.lab.ways_out.unreplicated import PLANNED_WORK
 
 HUNDRED = [DrawnCase.of_seed(seed) for seed in range(1, 101)]
 MANY = [DrawnCase.of_seed(seed) for seed in range(1, 3001)]
@@ -49,6 +50,7 @@ def test_hundred_seeds_cover_every_load_kind_of_fault_and_command():
     faults = events_of(HUNDRED, Fault)
 
     assert loads == {(IDLE, ""), *((s, name) for s in (LIGHT, BULK) for name in ("", *TRAFFIC))}
+    assert {case.planned_work for case in HUNDRED} == {"", *PLANNED_WORK}
     assert {fault.kind for fault in faults} == set(KINDS)
     assert {f.target for f in faults if f.kind == "host"} == {PRIMARY, STANDBY, MONITOR}
     assert {n for e in events_of(HUNDRED, Commands) for n in e.names} == {

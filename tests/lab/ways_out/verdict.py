@@ -18,6 +18,7 @@ _RELEASES = ("failoverd relax", "synchronous_standby_names")
 
 class Finding(enum.StrEnum):
     LOST_COMMITS = "lost commits"
+    LOST_OBJECTS = "lost objects"
     TWO_PRIMARIES = "two primaries"
     LONG_OUTAGE = "long outage"
     WRITES_STAY_DOWN = "writes stay down"
