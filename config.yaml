@@ -37,7 +37,7 @@ clusters:
       password_file: /etc/failoverd/password
       # password: {credential: password}  # or {env: NAME}, {file: /path}, instead of password_file
       database: postgres
-      sslmode: prefer                   # disable | prefer | require | verify-ca | verify-full (best)
+      sslmode: channel-binding          # needs ssl = on; or disable | prefer | require | verify-ca | verify-full
       # sslrootcert: /etc/failoverd/ca.pem
       # sslcert: /etc/failoverd/client.crt  # client certificate and key, if the servers require them
       # sslkey: /etc/failoverd/client.key
@@ -114,7 +114,7 @@ clusters:
       # user: failoverd_replication     # a role with REPLICATION (docs/switchover.md); "" for none
       # password_file: /etc/failoverd/replication   # or password: {credential: NAME}
       database: postgres
-      sslmode: prefer
+      sslmode: channel-binding
       sslrootcert: ""
       sslcert: ""                       # client certificate and key, if the servers require them;
       sslkey: ""                        # both paths are on the database hosts

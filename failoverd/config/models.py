@@ -109,6 +109,9 @@ class Postgres(Section):
     """
 
 
+SslMode = Literal["channel-binding", "disable", "prefer", "require", "verify-ca", "verify-full"]
+
+
 class Sql(Section):
     """The monitoring role. `failoverd grants` prints the SQL that creates it."""
 
@@ -120,15 +123,18 @@ class Sql(Section):
     """Source of the password, as an alternative to `password_file`."""
     database: Line = "postgres"
     """The database to connect to."""
-    sslmode: Literal["disable", "prefer", "require", "verify-ca", "verify-full"] = "prefer"
-    """TLS mode, as in libpq. Only `verify-full` prevents man-in-the-middle attacks."""
+    sslmode: SslMode = "channel-binding"
+    """`channel-binding`, or one of libpq's modes (docs/security.md#connections-to-postgresql).
+
+    If omitted, it acts as `prefer` until `failoverd setup` has turned on TLS.
+    """
     sslrootcert: AbsolutePath | None = None
     """CA certificates for `verify-ca` and `verify-full`.
 
     If set, `require` also verifies the server's certificate, as `verify-ca` does.
     """
     sslcert: AbsolutePath | None = None
-    """Client certificate of the monitoring role. If set, `prefer` acts as `require`."""
+    """Client certificate of the monitoring role. It makes `prefer` and the default `require`."""
     sslkey: AbsolutePath | None = None
     """Private key of `sslcert`, without a passphrase. Only its owner may have access to it."""
 
@@ -469,8 +475,8 @@ class Replication(Section):
     """Source of the password, as an alternative to `password_file`."""
     database: Line = "postgres"
     """The database that pg_rewind connects to."""
-    sslmode: Literal["disable", "prefer", "require", "verify-ca", "verify-full"] = "prefer"
-    """TLS mode for replication connections, as in libpq."""
+    sslmode: SslMode = "channel-binding"
+    """TLS mode for replication connections, with the values of `sql.sslmode`."""
     sslrootcert: AuthorityPath = ""
     """Path of the CA certificates on the database hosts, or `system`."""
     sslcert: MaybePath = ""

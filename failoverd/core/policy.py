@@ -197,6 +197,8 @@ class Policy:
     """The site of this daemon and its keeper, or "" if it is unknown or other daemons can lead."""
     max_commit_stall_s: float | None = stored(None, added=True)
     """How long applications may be unable to commit before a standby takes over."""
+    awaits_encryption: bool = stored(False, added=True)
+    """Whether some login verifies nothing, because setup has not converted the cluster yet."""
     synchronous_by_default: bool = stored(False, added=True)
     """Whether `synchronous` is not written (failover/default_replication.py)."""
     accepted_losses: frozenset[str] = stored(frozenset[str](), added=True)

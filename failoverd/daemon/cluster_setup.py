@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from failoverd.config.daemon_section import Daemon
+from failoverd.config.encryption import awaits_conversion
 from failoverd.config.models import Cluster
 from failoverd.config.policy import is_left_out, keeper_directory, to_policy, with_installations
 from failoverd.config.replication import is_synchronous_written, with_replication
@@ -59,8 +60,9 @@ def cluster_setup(
         for node, connection in nodes_of(name, completed, shared.lines).items()
     }
     managed = with_replication(completed, daemon, is_managed=True)
+    awaits_encryption = awaits_conversion(name, section)
     setup = ClusterSetup(
-        to_policy(managed, daemon),
+        replace(to_policy(managed, daemon), awaits_encryption=awaits_encryption),
         nodes,
         redirect_targets(completed),
         read_targets(completed),
@@ -72,7 +74,9 @@ def cluster_setup(
         setup = replace(
             setup,
             policy=replace(setup.policy, synchronous_by_default=True),
-            unmanaged_policy=replace(policy, synchronous_by_default=True),
+            unmanaged_policy=replace(
+                policy, synchronous_by_default=True, awaits_encryption=awaits_encryption
+            ),
         )
     if managed.keeper is None:
         return setup

@@ -15,8 +15,9 @@ from failoverd import clock
 from failoverd.api.haproxy_agent import ports_of, serve_agent_checks
 from failoverd.api.health_checks import serve_health_checks
 from failoverd.config.document import ConfigurationErrors
+from failoverd.config.encryption import awaits_conversion
 from failoverd.config.load import load
-from failoverd.config.models import Configuration, HealthChecks
+from failoverd.config.models import Cluster, Configuration, HealthChecks
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked
 from failoverd.daemon import candidate_file
@@ -230,7 +231,8 @@ class Clusters:
             return refused
         setups = {
             name: self.monitored[name].setup_for(sections[name], self.machine_of(name).memory)
-            for name in diff.changed
+            for name in sections
+            if name in diff.changed or self._has_been_converted(name, sections[name])
         }
         before, self._configuration = self._configuration, configuration
         self.services.reconfigure(configuration)
@@ -248,6 +250,11 @@ class Clusters:
         await self._move_balancer_checks(before, lingering)
         await self._remove(diff.removed)
         return None
+
+    def _has_been_converted(self, name: str, section: Cluster) -> bool:
+        cluster = self.monitored.get(name)
+        was_awaited = cluster is not None and cluster.supervisor.policy.awaits_encryption
+        return was_awaited and not awaits_conversion(name, section)
 
     async def _trap_left_by(self, removals: Removals, configuration: Configuration) -> str | None:
         """Return why these settings cannot be removed yet, or None."""

@@ -11,6 +11,7 @@ from failoverd import clock
 from failoverd.clock import monotonic
 from failoverd.config import redirect_section as section
 from failoverd.config.accepted_secrets import replication_login, sql_login
+from failoverd.config.encryption import is_converted, is_default, sslmode_in_effect
 from failoverd.config.models import Cluster, Limits
 from failoverd.config.models import Node as NodeSettings
 from failoverd.config.policy import ladder_of, merge_sections, node_settings, password
@@ -85,34 +86,38 @@ def _node(
     pool: SshConnectionPool | None,
 ) -> Node:
     settings = node_settings(cluster, name)
-    postgres, sql = settings.postgres, settings.sql
+    postgres, sql, role = settings.postgres, settings.sql, cluster.replication
+    has_marker = is_converted(cluster_name, cluster)
     address = SqlAddress(
         host=settings.host,
         port=postgres.port,
         user=sql.user,
         database=sql.database,
         password=lambda: password(sql),
-        sslmode=sql.sslmode,
+        sslmode=sslmode_in_effect(sql, has_marker=has_marker),
         sslrootcert=sql.sslrootcert,
         application_name=f"{_APPLICATION_NAMES[cluster.failover.mode]}/{cluster_name}",
         sslcert=sql.sslcert,
         sslkey=sql.sslkey,
         login=sql_login(settings.host, postgres.port, sql),
         budget=budget_of(settings.host, postgres.port),
+        allows_clear_text=not is_default(sql),
     )
+    in_effect = role.model_copy(update={"sslmode": sslmode_in_effect(role, has_marker=has_marker)})
     return Node(
         name=name,
         host=_host(name, settings, pool),
         address=address,
         arguments=_arguments(settings, cluster.limits),
         rungs=ladder_of(cluster, name),
-        replication=cluster.replication if cluster.replication.user else None,
+        replication=in_effect if role.user else None,
         become=postgres.become,
         login=_login(settings),
         replication_host=settings.replication_host or "",
         addresses=addresses,
         copy=cluster.rebuild,
-        replication_login=replication_login(cluster_name, cluster.replication),
+        replication_login=replication_login(cluster_name, role),
+        role_allows_clear_text=not is_default(role),
     )
 
 

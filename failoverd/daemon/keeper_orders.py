@@ -113,7 +113,7 @@ def _monitoring_login(node: Node, order: KeeperOrder) -> Source | None:
         address.host, address.port, address.user, password, order.system_identifier,
         order.timeline, address.sslmode, str(address.sslrootcert or ""),
         str(address.sslcert or ""), str(address.sslkey or ""), address.database,
-        " ".join(sorted(RESOLVER.last_known(address.host))),
+        " ".join(sorted(RESOLVER.last_known(address.host))), address.allows_clear_text,
     )  # fmt: skip
 
 

@@ -145,7 +145,11 @@ def write_configuration(pair: Pair, port: int) -> Path:
             "unrelated_managers": list(get_args(Manager)),
         },
         "sql": {"user": MONITOR, "password_file": str(pair.password_file), "sslmode": "disable"},
-        "replication": {"user": REPLICATOR, "password_file": str(pair.replication_file)},
+        "replication": {
+            "user": REPLICATOR,
+            "password_file": str(pair.replication_file),
+            "sslmode": "disable",
+        },
         # No service starts these servers, so they have no start gate and no dead-man switch.
         "accept_differences": [WITHOUT_GATE],
         "fencing": {"ladder": ["stop"]},

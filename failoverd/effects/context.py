@@ -77,6 +77,8 @@ class Node:
     """How a full copy of the cluster is made on this node."""
     replication_login: str = ""
     """The name under which the daemon remembers the accepted replication password, or ""."""
+    role_allows_clear_text: bool = True
+    """Whether the keeper gives that password to a server that asks for the password itself."""
 
     def replication_password(self, role: Replication) -> str | None:
         """Return the role's password, as the primary last accepted it. Raises SecretMissing."""

@@ -9,8 +9,8 @@ from failoverd.config.files import SecretMissing
 from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginTrial
 from failoverd.effects.attempt import Attempt
 from failoverd.effects.conninfo import (
+    BINDING,
     REVOCATION_LISTS,
-    passfile_line,
     stricter_tls,
     write_primary_conninfo,
 )
@@ -51,8 +51,6 @@ class Credentials:
     It is set only if the standby's own credentials were refused and this login was verified to
     work.
     """
-    passfile: str = field(default="", repr=False)
-    """The password of `fallback`, if it has one, as a line of a password file."""
 
 
 async def try_credentials(attempt: Attempt, conninfo: str, upstream: Node) -> Credentials:
@@ -74,17 +72,16 @@ async def try_credentials(attempt: Attempt, conninfo: str, upstream: Node) -> Cr
         return cannot
     # The failure may be a certificate that the standby rejects, so the fallback must verify too.
     tls = stricter_tls(own, role) | {name: own[name] for name in REVOCATION_LISTS if name in own}
-    as_role = replace(as_role, options={**as_role.options, **tls})
+    lesser = BINDING if "sslmode" in tls else {}
+    kept = {name: value for name, value in as_role.options.items() if lesser.get(name) != value}
+    as_role = replace(as_role, options={**kept, **tls})
     second = await try_login(attempt, as_role)
     if second is None or second.outcome is not LoginOutcome.OK:
         return cannot
     options = {**as_role.options, **{name: own[name] for name in KEPT_OPTIONS if name in own}}
-    if secret := options.pop("password", ""):
-        options["password"] = secret  # The host replaces it only if it is the last option.
     return Credentials(
         f"as the role {role.user}, because its own credentials failed there ({trial.error})",
         write_primary_conninfo(options),
-        secret and passfile_line(secret),
     )
 
 

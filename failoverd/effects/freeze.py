@@ -1,6 +1,6 @@
 """Detach a standby from its upstream (freeze it), and reattach it later (thaw it).
 
-The standby's settings are saved in the journal before it is detached.
+The standby's settings are saved in the journal before it is detached, without a password.
 """
 
 from __future__ import annotations
@@ -8,11 +8,19 @@ from __future__ import annotations
 import base64
 from collections.abc import Iterable
 
+from failoverd.config.conninfo import parse_conninfo
 from failoverd.core.facts.evidence import Frozen, SavedSettings
 from failoverd.core.facts.values import Lsn, Timeline
 from failoverd.core.state.effects import Freeze, ReadSettings, Thaw
 from failoverd.core.state.results import FROZEN_ALREADY, STALE_EPOCH, FrozenAt, SettingsRead, Thawed
 from failoverd.effects.attempt import Attempt, failure_text
+from failoverd.effects.conninfo import (
+    PASSFILE,
+    passfile_line,
+    passfile_password,
+    split_password,
+    write_conninfo,
+)
 from failoverd.effects.context import EffectContext
 from failoverd.transport.host import HostAnswer, HostExit
 
@@ -27,12 +35,36 @@ SETTINGS = (
 async def read_settings(effect: ReadSettings, context: EffectContext) -> SettingsRead:
     """Read the settings that detaching a standby would overwrite."""
     attempt = Attempt(context, effect.node, "not_read")
-    answer = await attempt.ask("settings", context.limits.freeze_s)
+    answer = await _ask_settings(attempt)
+    values = {name: _saved(answer, name) for name in SETTINGS}
+    options, password = split_password(values["primary_conninfo"] or "")
+    if password and await _store_password(attempt, password):
+        values["primary_conninfo"] = write_conninfo({**options, "passfile": PASSFILE})
+    saved = SavedSettings(tuple(values.items()))
+    return SettingsRead(saved, attempt.evidence(f"Saved the settings of {effect.node}"))
+
+
+async def read_login(attempt: Attempt) -> dict[str, str]:
+    """Return a standby's connection options with its password. Raises NotDone or NotUnderstood."""
+    answer = await _ask_settings(attempt, method="login")
+    options = parse_conninfo(_saved(answer, "primary_conninfo") or "")
+    if options.get("passfile") == PASSFILE and (line := _saved(answer, "passfile")):
+        options.setdefault("password", passfile_password(line))
+    return options
+
+
+async def _ask_settings(attempt: Attempt, **arguments: str) -> HostAnswer:
+    answer = await attempt.ask("settings", attempt.context.limits.freeze_s, **arguments)
     if answer.field("already_frozen") == "yes":
         raise attempt.not_done(failure_text(answer), FROZEN_ALREADY)
-    attempt.done(answer)
-    saved = SavedSettings(tuple((name, _saved(answer, name)) for name in SETTINGS))
-    return SettingsRead(saved, attempt.evidence(f"Saved the settings of {effect.node}"))
+    return attempt.done(answer)
+
+
+async def _store_password(attempt: Attempt, password: str) -> bool:
+    """Have the host keep the password, so that the journal need not. Return whether it does."""
+    limit_s = attempt.context.limits.freeze_s
+    answer = await attempt.ask("settings", limit_s, secret_passfile=passfile_line(password))
+    return answer.done and answer.field("stored_password") == "yes"
 
 
 def _saved(answer: HostAnswer, setting: str) -> str | None:

@@ -6,16 +6,16 @@ import hashlib
 import secrets
 from collections.abc import Collection, Mapping
 
-from failoverd.config.conninfo import NotUnderstood, parse_conninfo
+from failoverd.config.conninfo import NotUnderstood
 from failoverd.config.files import SecretMissing
 from failoverd.core.facts.reserved_names import MARKER_SLOT, TRIAL_LOGIN_NAME
 from failoverd.core.facts.values import NodeName, Timeline
-from failoverd.core.state.effects import ReadSettings, WriteRecord
+from failoverd.core.state.effects import WriteRecord
 from failoverd.core.state.results import RecordWritten
 from failoverd.effects.attempt import Attempt, NotDone
 from failoverd.effects.conninfo import passfile_line, write_conninfo
 from failoverd.effects.context import EffectContext, Node
-from failoverd.effects.freeze import read_settings
+from failoverd.effects.freeze import read_login
 from failoverd.effects.logins import OTHER_SECRETS, follow_login, role_logins
 from failoverd.text import listed
 from failoverd.transport.addresses import last_address
@@ -109,9 +109,8 @@ async def _login_of_a_standby(attempt: Attempt, nodes: Collection[Node]) -> Mapp
         if not context.view.report(node.name).is_standby:
             continue
         try:
-            settings = await read_settings(ReadSettings(node.name, attempt.epoch), context)
             # The standby's host list may be reordered, so only its credentials are taken.
-            own = parse_conninfo(dict(settings.saved.values)["primary_conninfo"] or "")
+            own = await read_login(attempt.at(node.name))
         except (NotDone, NotUnderstood):
             continue
         if own:

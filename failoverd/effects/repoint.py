@@ -22,7 +22,7 @@ from failoverd.core.state.effects import Repoint
 from failoverd.core.state.results import WAL_GONE, Repointed
 from failoverd.effects.archive_bypass import bypass_archive, bypass_note
 from failoverd.effects.attempt import Attempt, failure_text
-from failoverd.effects.conninfo import conninfo_to
+from failoverd.effects.conninfo import conninfo_to, passfile_line, split_password, write_conninfo
 from failoverd.effects.context import EffectContext, Node
 from failoverd.effects.credentials import try_credentials
 from failoverd.effects.freeze import settings_to_restore
@@ -111,7 +111,7 @@ async def repoint(effect: Repoint, context: EffectContext) -> Repointed:
     finally:
         login.cancel()
     if credentials.fallback:
-        await follow(attempt, credentials.fallback, slot, effect.saved, credentials.passfile)
+        await follow(attempt, credentials.fallback, slot, effect.saved)
     with_slot = f" with its slot {slot}" if slot else ""
     sentence = f"{node.name} is now configured to follow {upstream.name}{with_slot}"
     dropped = await drop_unused_slots(attempt, slot, upstream.name)
@@ -142,12 +142,14 @@ async def _create_slot(attempt: Attempt, slot: str, upstream: Node) -> None:
         raise attempt.not_done(why, "no_slot")
 
 
-async def follow(
-    attempt: Attempt, conninfo: str, slot: str, saved: SavedSettings | None, passfile: str = ""
-) -> None:
+async def follow(attempt: Attempt, conninfo: str, slot: str, saved: SavedSettings | None) -> None:
+    """Apply the settings. The host moves a password to a file, because a reload would log it."""
+    options, password = split_password(conninfo)
+    if password:  # The host expects it last.
+        conninfo = write_conninfo({**options, "password": password})
     delays = [pair for pair in saved.values if pair[0] in DELAYS] if saved else []
     settings = settings_to_restore([(CONNINFO, conninfo), (SLOT, slot), *delays])
-    settings |= {"secret_passfile": passfile} if passfile else {}
+    settings |= {"secret_passfile": passfile_line(password)} if password else {}
     attempt.done(await attempt.act_now("follow", attempt.context.limits.freeze_s, **settings))
 
 

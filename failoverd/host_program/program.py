@@ -234,7 +234,7 @@ def program(arguments: Mapping[str, str]) -> bytes:
     verb = arguments.get("verb", "")
     if verb in LEAVING_A_PROCESS:
         lines.append(f"FD_program={shlex.quote(source_for(LEAVING_A_PROCESS[verb]))}\n")
-    return ("".join(lines) + source_for(verb)).encode()
+    return ("".join(lines) + source_for(verb)).encode(errors="surrogateescape")
 
 
 PINNED = (

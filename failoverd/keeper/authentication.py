@@ -1,12 +1,16 @@
 """Answer PostgreSQL's requests for a password: in clear text, as MD5 or by SCRAM-SHA-256.
 
-Source: PostgreSQL documentation, "SASL Authentication"; RFC 5802; RFC 4013.
+With channel binding, only SCRAM-SHA-256-PLUS is answered. The password itself is then never sent,
+and the proof of it is useless on any connection with another certificate.
+
+Source: PostgreSQL documentation, "SASL Authentication"; RFC 5802; RFC 5929; RFC 4013.
 """
 
 from __future__ import annotations
 
 import base64
 import binascii
+import functools
 import hashlib
 import hmac
 import re
@@ -15,10 +19,11 @@ import stringprep
 import struct
 import unicodedata
 
+from failoverd.keeper.certificate_hash import certificate_hash
 from failoverd.keeper.protocol import ProtocolError
 
 OK, CLEARTEXT, MD5, SASL, SASL_CONTINUE, SASL_FINAL = 0, 3, 5, 10, 11, 12
-SCRAM = b"SCRAM-SHA-256"
+SCRAM, SCRAM_PLUS = b"SCRAM-SHA-256", b"SCRAM-SHA-256-PLUS"
 MOST_ITERATIONS = 10_000_000
 
 _CHALLENGE = re.compile(rb"r=([!-+\--~]+),s=([A-Za-z0-9+/=]+),i=([1-9][0-9]{0,8})")
@@ -29,29 +34,62 @@ _PROHIBITED = (
 )  # fmt: skip
 
 
+NO_TLS = "the server does not offer TLS, so it cannot prove its identity"
+WANTS_CLEAR_TEXT = "the server asks for the password in clear text, which needs an explicit sslmode"
+
+salted_password = functools.lru_cache(1024)(hashlib.pbkdf2_hmac)
+"""A login hashes the password 4096 times, which is half of our cost of a new connection.
+
+The result stays the same until the password is set again, so it is cached.
+"""
+
+
 class LoginError(Exception):
-    """The keeper cannot log in as the server demands."""
+    """The client cannot log in as the server demands."""
+
+
+def binding_to(certificate: bytes | None) -> bytes:
+    """Return what binds a login to the server's certificate, given as DER. Raises LoginError."""
+    if not certificate:
+        raise LoginError(NO_TLS)
+    if not (binding := certificate_hash(certificate)):
+        raise LoginError("the server's certificate has no signature by RSA or ECDSA")
+    return binding
 
 
 class Authentication:
-    """The client's side of one login."""
+    """The client's side of one login. A `binding` from `binding_to` requires that proof."""
 
-    def __init__(self, user: str, password: str | None) -> None:
+    def __init__(
+        self,
+        user: str,
+        password: str | None,
+        binding: bytes = b"",
+        *,
+        allows_clear_text: bool = True,
+    ) -> None:
         self._user, self._password = user, password
+        self._binding, self._allows_clear_text = binding, allows_clear_text
+        self._header = b"p=tls-server-end-point,," if binding else b"n,,"
         self._nonce = b""
         self._server_signature: bytes | None = None
+        self._is_proven = False
 
     def answer(self, request: bytes) -> bytes | None:
         """Return the reply to an authentication request, or None if it needs none."""
         code, data = int.from_bytes(request[:4]), request[4:]
         if code == OK:
-            if self._nonce:
+            if (self._nonce or self._binding) and not self._is_proven:
                 raise LoginError("the server did not prove that it knows the password")
             return None
+        if self._binding and code not in (SASL, SASL_CONTINUE, SASL_FINAL):
+            raise LoginError("the server cannot prove its identity, because it does not use SCRAM")
+        if code == CLEARTEXT and not self._allows_clear_text:
+            raise LoginError(WANTS_CLEAR_TEXT)
         if code not in (CLEARTEXT, MD5, SASL, SASL_CONTINUE, SASL_FINAL):
             raise LoginError("pg_hba.conf must ask for a password or a client certificate")
         if self._password is None:
-            raise LoginError("the server asks for a password, but `replication` has none")
+            raise LoginError("the server asks for a password, but none is configured")
         if code == CLEARTEXT:
             return _encoded(self._password) + b"\0"
         if code == MD5:
@@ -61,16 +99,17 @@ class Authentication:
 
     def _answer_scram(self, code: int, data: bytes, password: str) -> bytes | None:
         if code == SASL:
-            if SCRAM not in data.split(b"\0"):
-                raise LoginError("the server does not offer SCRAM-SHA-256")
+            mechanism = SCRAM_PLUS if self._binding else SCRAM
+            if mechanism not in data.split(b"\0"):
+                raise LoginError(f"the server does not offer {mechanism.decode()}")
             self._nonce = base64.b64encode(secrets.token_bytes(18))
-            first = b"n,,n=,r=" + self._nonce
-            return SCRAM + b"\0" + struct.pack("!i", len(first)) + first
+            first = self._header + b"n=,r=" + self._nonce
+            return mechanism + b"\0" + struct.pack("!i", len(first)) + first
         if code == SASL_CONTINUE:
             return self._proof(data, password)
         if self._server_signature is None or not hmac.compare_digest(data, self._server_signature):
             raise LoginError("the server did not prove that it knows the password")
-        self._nonce = b""
+        self._is_proven = True
         return None
 
     def _proof(self, challenge: bytes, password: str) -> bytes:
@@ -82,8 +121,8 @@ class Authentication:
             salt = base64.b64decode(match[2], validate=True)
         except binascii.Error:
             raise ProtocolError("the SCRAM salt is invalid") from None
-        salted = hashlib.pbkdf2_hmac("sha256", _encoded(saslprep(password)), salt, int(match[3]))
-        final = b"c=biws,r=" + match[1]
+        salted = salted_password("sha256", _encoded(saslprep(password)), salt, int(match[3]))
+        final = b"c=" + base64.b64encode(self._header + self._binding) + b",r=" + match[1]
         transcript = b",".join((b"n=,r=" + self._nonce, challenge, final))
         key = hmac.digest(salted, b"Client Key", "sha256")
         signature = hmac.digest(hashlib.sha256(key).digest(), transcript, "sha256")

@@ -20,9 +20,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from failoverd import clock
+from failoverd.core.facts.encryption import CHANNEL_BINDING
 from failoverd.core.facts.values import Lsn
 from failoverd.keeper import protocol
-from failoverd.keeper.authentication import Authentication, LoginError
+from failoverd.keeper.authentication import Authentication, LoginError, binding_to
 from failoverd.keeper.control import Source
 from failoverd.keeper.protocol import Keepalive, Message, ProtocolError, ServerError, WalData
 from failoverd.keeper.wal_format import WalLayout
@@ -106,14 +107,22 @@ class ReplicationConnection:
             else:
                 return True
 
+    @property
+    def _certificate(self) -> bytes | None:
+        stream = self._socket
+        return stream.getpeercert(binary_form=True) if isinstance(stream, ssl.SSLSocket) else None
+
     def log_in(self, source: Source, application_name: str) -> None:
         parameters = {"user": source.user, "application_name": application_name}
         if source.database:
             parameters |= {"database": source.database, "options": SESSION_OPTIONS}
         else:
             parameters |= {"replication": "on", "options": OPTIONS}
+        binding = binding_to(self._certificate) if source.sslmode == CHANNEL_BINDING else b""
+        authentication = Authentication(
+            source.user, source.password, binding, allows_clear_text=source.allows_clear_text
+        )
         self.send(protocol.startup_message(parameters))
-        authentication = Authentication(source.user, source.password)
         is_logged_in = False
         while (message := self._message()).kind != b"Z":
             if message.kind == b"R":

@@ -34,11 +34,12 @@ class Source:
     """Set for an ordinary session instead of a replication connection."""
     addresses: str = ""
     """The host's last known addresses, separated by spaces, in case its name does not resolve."""
+    allows_clear_text: bool = True
 
     @property
-    def server(self) -> tuple[str, int, str]:
+    def server(self) -> tuple[str, int, str, str]:
         """The fields whose change ends a connection. The others apply to the next login."""
-        return self.host, self.port, self.system_identifier
+        return self.host, self.port, self.system_identifier, self.sslmode
 
 
 @dataclass(frozen=True, slots=True)

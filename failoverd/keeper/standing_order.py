@@ -15,6 +15,7 @@ import struct
 from collections.abc import Iterable
 from pathlib import Path
 
+from failoverd.core.facts.encryption import CHANNEL_BINDING
 from failoverd.durable_file import write_file
 from failoverd.keeper.control import Order, decode_order, encode_order
 from failoverd.keeper.store import read_identity
@@ -91,7 +92,7 @@ def is_feasible(order: Order) -> bool:
     """Return whether this process can use the order's files, which its sandbox may hide."""
     source, readable = order.source, {order.journal_directory}
     if source is not None and source.sslmode != "disable":
-        authority = "" if source.sslmode == "prefer" else source.sslrootcert
+        authority = "" if source.sslmode in ("prefer", CHANNEL_BINDING) else source.sslrootcert
         readable |= {authority, source.sslcert, source.sslkey} - {"", "system"}
     return os.access(order.directory, os.W_OK) and all(os.access(f, os.R_OK) for f in readable)
 

@@ -725,6 +725,8 @@ class Status(TypedDict):
     next_steps: NotRequired[list[NextStepStatus]]
     repair_steps: NotRequired[list[NextStepStatus]]
     """The steps back to a protected cluster. There are none while there are `next_steps`."""
+    encryption_command: NotRequired[str]
+    """The command that makes failoverd's connections encrypted and verified, until it has run."""
     activity: NotRequired[str]
     """What failoverd is doing or waiting for, if the verdict is not `well`."""
     incident: ActiveIncident | None

@@ -230,6 +230,8 @@ def status_document(  # noqa: PLR0913 - the last four are optional
     option = f" --cluster {name}" if is_one_of_several else ""
     if policy.synchronous_by_default and not policy.synchronous_managed:
         document["synchronous"]["conversion_command"] = f"{SETUP}{option}"
+    if policy.awaits_encryption:
+        document["encryption_command"] = f"{SETUP}{option}"
     if checks is None:
         document["readiness"] = readiness_document((), (), None)
     elif checks:

@@ -88,7 +88,9 @@ def node_notes(status: Status) -> Iterator[str]:
         if window and window["reason"]:
             notes.append(f"{window['by']} put {name} into maintenance: {window['reason']}")
         yield from filter(None, notes)
-    yield from filter(None, [keeper_line(status), _conversion_note(status)])
+    yield from filter(
+        None, [keeper_line(status), _conversion_note(status), _encryption_note(status)]
+    )
     if "synchronous" in status:
         yield from filter(None, [status["synchronous"].get("wait_warning")])
     rolling = status.get("rolling_restart")
@@ -108,6 +110,13 @@ def _conversion_note(status: Status) -> str:
     if status["synchronous"]["in_force"]:
         return "failoverd leaves synchronous_standby_names to you, until you write `synchronous`."
     return f"To convert the cluster to synchronous replication: {command}"
+
+
+def _encryption_note(status: Status) -> str:
+    command = status.get("encryption_command")
+    if not command or status.get("next_steps") or has_open_incident(status):
+        return ""
+    return f"To encrypt and verify failoverd's connections: {command}"
 
 
 _RESTART_NOTES = {

@@ -29,6 +29,7 @@ def monitoring_login(node: NodeName, context: EffectContext) -> ClientLogin:
     return ClientLogin(
         address.user, address.database, address.password, address.host, address.sslmode,
         address.sslrootcert, address.sslcert, address.sslkey,
+        allows_clear_text=address.allows_clear_text,
     )  # fmt: skip
 
 

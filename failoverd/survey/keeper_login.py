@@ -70,4 +70,5 @@ def keeper_source(node: Node, order: KeeperOrder) -> Source:
         role.sslcert,
         role.sslkey,
         addresses=" ".join(sorted(RESOLVER.last_known(address.host))),
+        allows_clear_text=node.role_allows_clear_text,
     )

@@ -13,6 +13,7 @@ from dataclasses import replace
 from failoverd.config.conninfo import parse_conninfo
 from failoverd.config.files import SecretMissing
 from failoverd.core.facts.cluster import Outcome
+from failoverd.core.facts.encryption import CHANNEL_BINDING
 from failoverd.core.facts.values import Instant, NodeName
 from failoverd.core.readiness.rehearsal_results import (
     LoginOutcome,
@@ -24,7 +25,7 @@ from failoverd.core.readiness.rehearsal_results import (
     WriteObstacle,
 )
 from failoverd.core.readiness.steps import REHEARSAL
-from failoverd.effects.conninfo import stricter_tls
+from failoverd.effects.conninfo import lacks_verification, stricter_tls
 from failoverd.effects.context import Node
 from failoverd.effects.logins import (
     LOGINS_S,
@@ -69,6 +70,8 @@ async def rehearse(
     if (role := node.replication) is not None:
         own = logins[0].options if logins else {}
         rehearsal = replace(rehearsal, stricter_tls=tuple(stricter_tls(own, role).items()))
+        if role.sslmode == CHANNEL_BINDING and "service" not in own:
+            rehearsal = replace(rehearsal, is_unverified=lacks_verification(own))
         try:
             logins += [login for other in others for login in role_logins(role, other)]
         except SecretMissing as error:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from failoverd.config.certificates import pem_ends
 from failoverd.core.readiness.rehearsal_results import NodeCertificate
-from failoverd.effects.conninfo import tls_level
+from failoverd.effects.conninfo import NO_FILE, tls_level
 from failoverd.effects.logins import TrialLogin
 from failoverd.transport.host import HostAnswer
 
@@ -36,7 +36,7 @@ def _files_of(options: Mapping[str, str]) -> Iterator[TlsFile]:
         return
     for name, default in _DEFAULTS.items():
         path = options.get(name) or (default if tls_level(options) else "")
-        if path not in ("", "system"):
+        if path not in ("", "system", NO_FILE):
             yield TlsFile(path, has_authorities=name == "sslrootcert")
 
 

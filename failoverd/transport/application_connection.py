@@ -18,8 +18,10 @@ import asyncpg
 from failoverd import clock
 from failoverd.config.files import SecretMissing
 from failoverd.core.facts.cluster import Outcome
+from failoverd.core.facts.encryption import CHANNEL_BINDING
 from failoverd.transport.budget import Purpose, budget_of
 from failoverd.transport.error_outcomes import sql_outcome
+from failoverd.transport.guarded_login import Demand, demanding
 from failoverd.transport.postgres import login_turn
 from failoverd.transport.wire import Wire, WiringLoop
 
@@ -52,6 +54,7 @@ class ClientLogin:
     sslcert: Path | None = None
     sslkey: Path | None = None
     options: str = ""
+    allows_clear_text: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +85,7 @@ def _tls(login: ClientLogin) -> Any:
     """Return the value for asyncpg's `ssl` argument. Raises OSError if a file is invalid."""
     mode = "verify-ca" if login.sslmode == "require" and login.sslrootcert else login.sslmode
     verifies = mode in ("verify-ca", "verify-full")
-    if mode == "disable" or not (verifies or login.sslcert):
+    if mode == "disable" or not (verifies or login.sslcert or mode == CHANNEL_BINDING):
         return mode
     context = _NamedContext(ssl.PROTOCOL_TLS_CLIENT)
     context.certificate_name, context.check_hostname = login.certificate_name, mode == "verify-full"
@@ -118,23 +121,25 @@ async def visit(
             Outcome.OUR_FAULT, f"the connection's TLS files cannot be loaded: {error.args[-1]}"
         )
     options = {"options": login.options} if login.options else {}
+    demand = Demand(login.user, password, login.sslmode, login.allows_clear_text)
     connection, started_us, in_recovery = None, None, False
     # A lock in the application's database must not hold back the probes of the server.
     budget, wire = budget_of(*endpoint, login.database, primary), Wire()
     try:
         async with asyncio.timeout(timeout_s):
             async with login_turn(budget, Purpose.CHECK, wire, clock.monotonic):
-                connection = await asyncpg.connect(
-                    host=endpoint[0],
-                    port=endpoint[1],
-                    user=login.user,
-                    database=login.database,
-                    password=password,
-                    ssl=tls,
-                    statement_cache_size=0,
-                    server_settings={"application_name": APPLICATION_NAME, **options},
-                    loop=cast("asyncio.AbstractEventLoop", WiringLoop(wire)),
-                )
+                with demanding(demand):
+                    connection = await asyncpg.connect(
+                        host=endpoint[0],
+                        port=endpoint[1],
+                        user=login.user,
+                        database=login.database,
+                        password=password,
+                        ssl=tls,
+                        statement_cache_size=0,
+                        server_settings={"application_name": APPLICATION_NAME, **options},
+                        loop=cast("asyncio.AbstractEventLoop", WiringLoop(wire)),
+                    )
             # A standby rejects the serializable level, which may be the role's default.
             await connection.execute(
                 "begin isolation level read committed read only;"

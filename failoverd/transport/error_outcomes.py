@@ -26,6 +26,8 @@ import asyncssh
 
 from failoverd.core.facts.addresses import NO_ADDRESS
 from failoverd.core.facts.cluster import CANNOT_FORK, HOST_KEY, NO_HOST_KEY, Outcome
+from failoverd.core.facts.encryption import UNPROVEN
+from failoverd.keeper.authentication import NO_TLS, LoginError
 from failoverd.text import shortened
 from failoverd.transport.addresses import NoAddressError
 
@@ -105,6 +107,10 @@ def sql_outcome(error: BaseException, *, connecting: bool) -> Failure:
             return Failure(Outcome.FAILING, message, CANNOT_FORK)
         case NoAddressError():
             return Failure(Outcome.HOST_UNREACHABLE, str(error), NO_ADDRESS)
+        case LoginError():
+            return Failure(Outcome.MISCONFIGURED, str(error), UNPROVEN)
+        case ConnectionError() if "rejected SSL upgrade" in str(error):
+            return Failure(Outcome.MISCONFIGURED, NO_TLS, UNPROVEN)
         case asyncpg.PostgresError():
             outcome = _server_error_outcome(error, connecting=connecting)
             return Failure(outcome, _message(error), error.sqlstate or "")

@@ -29,10 +29,13 @@ from failoverd.config.accepted_secrets import ACCEPTED
 from failoverd.config.certificates import RenewedContext, verifying_context
 from failoverd.config.files import SecretMissing
 from failoverd.core.facts.cluster import CANNOT_FORK, SPOKE, UNANSWERED, Look, Outcome
+from failoverd.core.facts.encryption import CHANNEL_BINDING, UNPROVEN
 from failoverd.core.facts.values import Instant, WallTime
+from failoverd.keeper.authentication import LoginError, salted_password
 from failoverd.transport.addresses import require_address
 from failoverd.transport.budget import Purpose, Request, ServerBudget
 from failoverd.transport.error_outcomes import Failure, sql_outcome
+from failoverd.transport.guarded_login import Demand, GuardedLogin, demanding
 from failoverd.transport.wire import Wire, WiringLoop
 
 HAS_STATISTICS = (
@@ -109,6 +112,11 @@ class _Protocol(asyncpg.protocol.Protocol):
     def __init__(self, address: Any, connected: asyncio.Future[None], *arguments: Any) -> None:
         super().__init__(address, connected, *arguments)
         self._awaits_prompt = None if _LOGS_IN.get() else connected
+        self._connected, self._login = connected, GuardedLogin()
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        self._stream = transport
+        super().connection_made(transport)
 
     def data_received(self, data: bytes) -> None:  # type: ignore[override]
         data, self._rest = self._rest + data, b""
@@ -140,7 +148,14 @@ class _Protocol(asyncpg.protocol.Protocol):
         # Hold back an incomplete error message or an incomplete header.
         end = min(at, len(data))
         self._ahead, self._rest = at - end, data[end:]
-        super().data_received(b"".join([*forwarded, data[begun:end]]))
+        try:
+            data = self._login.filter(b"".join([*forwarded, data[begun:end]]), self._stream)
+        except LoginError as error:
+            if not self._connected.done():
+                self._connected.set_exception(error)
+            self._stream.abort()
+        else:
+            super().data_received(data)
 
 
 MESSAGE_HEAD = 5
@@ -178,10 +193,8 @@ def _in_utf8(message: bytes) -> bytes:
 # asyncpg has no argument for the protocol class.
 asyncpg.protocol.Protocol = _Protocol  # type: ignore[misc, assignment]
 
-# A login hashes the password 4096 times, which is half of our cost of a new connection. The result
-# stays the same until the password is set again, so it is cached.
 asyncpg.protocol.protocol.hashlib = SimpleNamespace(  # type: ignore[attr-defined]
-    **{**vars(hashlib), "pbkdf2_hmac": functools.lru_cache(1024)(hashlib.pbkdf2_hmac)}
+    **{**vars(hashlib), "pbkdf2_hmac": salted_password}
 )
 
 
@@ -221,6 +234,8 @@ class SqlAddress:
     login: str = ""
     """The name under which the daemon remembers an accepted password, or "" if it does not."""
     budget: ServerBudget = field(default_factory=ServerBudget, compare=False, repr=False)
+    allows_clear_text: bool = True
+    """Whether a server that asks for the password itself gets it."""
 
     def tls(self) -> Any:
         """Return the value for asyncpg's `ssl` argument: an sslmode name or a TLS context.
@@ -237,12 +252,20 @@ class SqlAddress:
             context = _client_context(mode, ca_file, self.sslcert, self.sslkey).now()
         elif verifies:
             context = verifying_context(self.sslrootcert)
+        elif mode == CHANNEL_BINDING:
+            context = _plain_context()
         else:
             return mode
         context.check_hostname = mode == "verify-full"
         if not verifies:
             context.verify_mode = ssl.CERT_NONE
         return context
+
+
+@functools.cache
+def _plain_context() -> ssl.SSLContext:
+    """Return a context without authorities. asyncpg's own would load those in ~/.postgresql."""
+    return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
 
 @functools.lru_cache(1024)
@@ -505,7 +528,7 @@ async def _extensible_timeout(
             timer.cancel()
 
 
-_MAYBE_TLS_MISMATCH = {(Outcome.MISCONFIGURED, code) for code in ("", "28000")}
+_MAYBE_TLS_MISMATCH = {(Outcome.MISCONFIGURED, code) for code in ("", "28000", UNPROVEN)}
 """The login failures that a retry with different TLS settings might avoid.
 
 They are caused by missing TLS, an untrusted certificate or a pg_hba.conf rule.
@@ -589,6 +612,7 @@ async def _connect(
         tls = (like and like.tls) or (not may_be_plain and address.tls())
     except Exception as error:  # noqa: BLE001  # any error here is a problem with a local file
         return Look(Outcome.OUR_FAULT, began, monotonic(), str(error)), None
+    demand = Demand(address.user, password, address.sslmode, address.allows_clear_text)
     token, wire = _LOGS_IN.set(login.logs_in), Wire()
     try:
         await require_address(address.host, timeout_s)
@@ -598,7 +622,8 @@ async def _connect(
             _timeout(left_s, login.purpose, address.budget, wire),
             login_turn(address.budget, login.purpose, wire, monotonic),
         ):
-            connection = await _open_connection(address, password, tls, settings, wire)
+            with demanding(demand):
+                connection = await _open_connection(address, password, tls, settings, wire)
     except _PasswordPromptError:
         return Look(Outcome.OK, began, monotonic(), "the server asked for the password"), None
     except Exception as error:  # noqa: BLE001  # sql_outcome classifies every error

@@ -201,6 +201,8 @@ def test_configuration_schema_is_compatible(still_there):
         ("detection", "fresh_interval", "1s"),
         ("fencing", "ladder", ["stop"]),
         ("replication", "user", ""),
+        ("replication", "sslmode", "prefer"),
+        ("sql", "sslmode", "prefer"),
         ("replication", "password_file", None),
     ):
         current["$defs"][section.title()]["properties"][key]["default"] = earlier

@@ -30,7 +30,8 @@ def query_result(**overrides):
         "apply_delay": None, "replay_paused": False, "synchronous_commit": "on",
         "keeper_acknowledges": False, "own_slot_limit": None, "flush_lag_s": None,
         "allows_logical_slots": False, "restores_from_barman": False,
-        **overrides,
+        "ssl": False, "can_turn_on_ssl": True, "has_ssl_rules": False,
+        "has_earlier_passfile": False, **overrides,
     }  # fmt: skip
 
 

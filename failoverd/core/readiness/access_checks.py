@@ -19,6 +19,7 @@ from failoverd.core.facts.cluster import (
     Look,
     Outcome,
 )
+from failoverd.core.facts.encryption import UNPROVEN
 from failoverd.core.facts.values import NodeName
 from failoverd.core.policy import RejoinChoice
 from failoverd.core.readiness import decisions
@@ -235,6 +236,14 @@ def _grants_fix(survey: Survey, node: NodeName) -> Fix:
     )
 
 
+def _proof_fix(node: NodeName) -> Fix:
+    return here(
+        "failoverd setup",
+        f"this gives {node} TLS and rules with SCRAM; if it has both, another server may be"
+        " answering at its address",
+    )
+
+
 def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
     """Choose a fix for a failed SQL probe, based on the server's response, if any."""
     refused = _NO_ENTRY.search(look.detail)
@@ -252,7 +261,7 @@ def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
         listing = 'ls -ld "$PGDATA" "$PGDATA"/global; df -h "$PGDATA"'
         return as_postgres(node, listing, "repair its disk, or the owner and mode of its files")
     if look.outcome is Outcome.MISCONFIGURED:
-        return _grants_fix(survey, node)
+        return _proof_fix(node) if look.code == UNPROVEN else _grants_fix(survey, node)
     if _is_behind_firewalld(survey, node, look):
         return open_port(node, survey.policy.nodes[node].port)
     if look.code == LOCK_NOT_AVAILABLE or survey.view.report(node).logins_wait:

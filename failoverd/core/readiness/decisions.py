@@ -153,6 +153,7 @@ FOLLOWS_AS_ROLE = caution(
     "The standby's own login would fail on a new primary, but it can use the `replication` role"
     " instead.",
 )
+UNVERIFIED_UPSTREAM = hazard("replication_login", "{node} does not verify its upstream.")
 CANNOT_REJOIN = hazard("rejoin_login", "{node} could not log in to rejoin.")
 LESSER_REJOIN = caution(
     "rejoin_login", "A rejoin works, but with a base backup or less TLS verification."

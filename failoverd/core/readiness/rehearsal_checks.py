@@ -156,6 +156,12 @@ def replication_login(survey: Survey, node: NodeName) -> Check | None:
     if isinstance(trials, Check):
         return trials
     failed = [trial for trial in trials if trial.failed]
+    if not failed and survey.found.rehearsals[node].is_unverified:
+        return warns(
+            decisions.UNVERIFIED_UPSTREAM,
+            "this standby would give its password to any server at its upstream's address",
+            here("failoverd setup", "this adds channel binding to its primary_conninfo"),
+        )
     if not failed:
         return _passed(survey, node, trials, "for streaming with its own credentials")
     hanging = [

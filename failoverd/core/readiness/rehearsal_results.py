@@ -108,6 +108,8 @@ class NodeRehearsal:
     """The names of the steps that did not finish."""
     stricter_tls: tuple[tuple[str, str], ...] = ()
     """The standby's own TLS options, if they demand more than the `replication` section does."""
+    is_unverified: bool = False
+    """Whether the standby accepts any upstream, although the `replication` role does not."""
     role: RoleFacts | None = None
     """This is None if the host program is from a release that does not report it."""
     archive_problem: str = ""

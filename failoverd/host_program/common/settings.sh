@@ -99,6 +99,19 @@ owned() { [ "$ME" != 0 ] || chown "$OWNER:$GROUP" "$@"; }
 # replace_owned FILE: replace a private file of the data directory's owner with standard input.
 replace_owned() { write_draft "$1" 600 && owned "$1.new" && put_in_place "$1.new" "$1"; }
 
+write_passfile() {
+	{ [ -d "$DATA/${PASSFILE%/*}" ] || { mkdir -m 700 "$DATA/${PASSFILE%/*}" && owned "$DATA/${PASSFILE%/*}" && sync "$DATA"; }; } &&
+		printf '%s\n' "$FD_secret_passfile" | replace_owned "$DATA/$PASSFILE"
+}
+
+# Store FD_secret_passfile. Fail without one, or if the server's environment would override the file.
+store_password() {
+	[ -n "$FD_secret_passfile" ] || return 1
+	read_server_environment PGPASSWORD
+	case $SERVER_ENVIRONMENT in *PGPASSWORD=*) return 1 ;; esac
+	write_passfile 2>/dev/null
+}
+
 # Find an error in the configuration files that blocks every reload, even just an obsolete name.
 FIND_MISTAKE="select count(error) > 0 and count(*) filter (where applied) = 0 as is_mistaken,
 	coalesce((array_agg(error order by seqno) filter (where error is not null))[1], '') as mistake,
@@ -190,6 +203,9 @@ verb_settings() {
 			say "saved_${name}_unset" yes
 		fi
 	done
+	# No lock is needed, because the server ignores that file while primary_conninfo has a password.
+	! store_password || say stored_password yes
+	[ "$FD_method" != login ] || say saved_passfile_b64 "$(head -n 1 "$DATA/$PASSFILE" 2>/dev/null | tr -d '\n' | base64 | tr -d '\n')"
 	read_boot
 	say_boot
 	finish 0 read ""

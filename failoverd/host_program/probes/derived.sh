@@ -5,6 +5,10 @@
 # copy treat it like postgresql.auto.conf (is_of_this_node).
 LIMIT_RECORD=max_slot_wal_keep_size.record
 
+# The password for primary_conninfo. Base backups omit this directory. The WAL receiver runs in the
+# data directory, so the relative path still works after that has been moved.
+PASSFILE=pgsql_tmp/replication.pgpass
+
 BACKLOG_MB="(select greatest(max(case when pg_is_in_recovery() then pg_last_wal_replay_lsn()
 	else pg_current_wal_lsn() end - restart_lsn), 0)::int8 >> 20 from pg_replication_slots where wal_status <> 'lost')"
 
@@ -133,21 +137,21 @@ verb_refresh_limit() {
 	finish 0 refreshed ""
 }
 
-# Succeed if this standby logs in as FD_role with a password file of ours that is not FD_secret_passfile.
+# Succeed if this standby logs in as FD_role with our password file, which is missing or outdated.
 has_outdated_passfile() {
-	[ -n "$FD_secret_passfile" ] && [ -e "$DATA/standby.signal" ] &&
-		{ IFS= read -r stored_line <"$DATA/replication.pgpass"; } 2>/dev/null && [ "$stored_line" != "$FD_secret_passfile" ] || return 1
+	[ -n "$FD_secret_passfile" ] && [ -e "$DATA/standby.signal" ] || return 1
+	{ IFS= read -r stored_line <"$DATA/$PASSFILE"; } 2>/dev/null || stored_line=
+	[ "$stored_line" != "$FD_secret_passfile" ] || return 1
 	used_conninfo=$(grep -s '^primary_conninfo' "$DATA/postgresql.auto.conf" | tail -n 1 | tr -s "'" ' ' | sed 's/= /=/g')
 	case $used_conninfo in *[\ =]"user=$FD_role "*) ;; *) return 1 ;; esac
-	case $used_conninfo in *' password='*) return 1 ;; *[\ =]passfile=replication.pgpass\ * | *"passfile=$DATA/replication.pgpass "*) ;; *) return 1 ;; esac
+	case $used_conninfo in *' password='*) return 1 ;; *[\ =]"passfile=$PASSFILE "*) ;; *) return 1 ;; esac
 }
 
 # The WAL receiver reads the file each time that it connects, so no reload is needed.
 verb_refresh_passfile() {
 	may_act
 	has_outdated_passfile || finish 0 current ""
-	printf '%s\n' "$FD_secret_passfile" | replace_owned "$DATA/replication.pgpass" 2>/dev/null ||
-		not_done not_refreshed "$(unwritten "$DATA/replication.pgpass")"
+	write_passfile 2>/dev/null || not_done not_refreshed "$(unwritten "$DATA/$PASSFILE")"
 	finish 0 refreshed ""
 }
 

@@ -273,14 +273,15 @@ finish_staging() {
 }
 
 # Replace a restored backup's configuration files with the primary's current ones, because the backup
-# may predate access rules or settings that a standby needs. If that fails, the backup's files stay.
+# may predate access rules, settings or the certificate. If that fails, the backup's files stay.
 refresh_configuration() {
-	for name in postgresql.conf postgresql.auto.conf pg_hba.conf pg_ident.conf pg_hosts.conf; do
-		{ [ -f "$STAGED/$name" ] && [ ! -L "$STAGED/$name" ]; } || continue
+	for name in postgresql.conf postgresql.auto.conf pg_hba.conf pg_ident.conf pg_hosts.conf server.key server.crt; do
+		{ [ ! -L "$STAGED/$name" ] && { [ -f "$STAGED/$name" ] || [ "${name%.*}" = server ]; }; } || continue
 		# shellcheck disable=SC2086 # split the command prefix into words
 		encoded=$(timeout -k 1 20 $FD_become "$FD_bin_dir/psql" -X -A -t -w -d "$(source_conninfo)" \
 			-c "select pg_catalog.encode(pg_catalog.pg_read_binary_file('$name'), 'base64')" 2>/dev/null) || continue
-		printf '%s\n' "$encoded" | base64 -d | replace_file "$STAGED/$name" || rejoin_failed "cannot write to $STAGED"
+		{ printf '%s\n' "$encoded" | base64 -d | replace_file "$STAGED/$name" && owned "$STAGED/$name"; } ||
+			rejoin_failed "cannot write to $STAGED"
 	done
 }
 

@@ -52,9 +52,9 @@ was_emptied() { [ -e "$WORK/emptied" ] && is_barred; }
 
 may_precede_a_copy() {
 	case ${1##*/} in
-	*.conf | conf.d) ;;
+	*.conf | conf.d | server.crt | server.key) ;;
 	# failoverd and a server that is still running write these after the data has been deleted.
-	standby.signal | failoverd.guard* | failoverd-start.log | replication.pgpass | postmaster.* | current_logfiles | log) ;;
+	standby.signal | failoverd.guard* | failoverd-start.log | replication.pgpass | pgsql_tmp | postmaster.* | current_logfiles | log) ;;
 	pg_wal) each_entry "$1" is_bookkeeping ;;
 	*) is_bookkeeping "$1" ;;
 	esac

@@ -493,12 +493,12 @@ complaint_of_log() {
 		echo "the program printed no message"
 }
 
-# A reload logs a changed primary_conninfo, so move the password, its last option, to a file. The WAL
-# receiver runs in the data directory, so a relative path still works after that has been moved.
+# A reload logs a changed primary_conninfo, so move the password, its last option, to a file.
 move_password_to_file() {
 	case $FD_secret_settings in *' password='*) ;; *) return 0 ;; esac
-	printf '%s\n' "$FD_secret_passfile" | replace_owned "$DATA/replication.pgpass" || return 1
-	FD_secret_settings="${FD_secret_settings%%" password="*} passfile=replication.pgpass'$LINE_END${FD_secret_settings##*"$LINE_END"}"
+	write_passfile || return 1
+	rm -f "$DATA/replication.pgpass" # an earlier release's, which base backups would include
+	FD_secret_settings="${FD_secret_settings%%" password="*} passfile=$PASSFILE'$LINE_END${FD_secret_settings##*"$LINE_END"}"
 }
 
 # follow_latest_timeline DIRECTORY: override a timeline that a restore has left in any configuration file.

@@ -77,8 +77,9 @@ verb_follow() {
 	may_act
 	query not_told 'select pg_is_in_recovery()'
 	[ "$output" = t ] || not_done not_told "the server is not in recovery"
+	# A reload logs a changed primary_conninfo, so its last option, the password, moves to a file.
 	password_to_file=''
-	! store_password || password_to_file="s/ password=.*/ passfile=replication.pgpass'/"
+	! store_password || password_to_file="s, password=.*, passfile=$PASSFILE',"
 	lines=$(
 		conninfo_line=$(restored primary_conninfo) || exit 1
 		printf '%s\n' "$conninfo_line" | sed "$password_to_file" || exit 1
@@ -92,15 +93,6 @@ verb_follow() {
 	release_promotion_slots
 	remove_placeholders
 	finish 0 told ""
-}
-
-# A reload logs a changed primary_conninfo, so its last option, the password, moves to a file if the
-# request has FD_secret_passfile. It stays if the server's environment would override that file.
-store_password() {
-	[ -n "$FD_secret_passfile" ] || return 1
-	read_server_environment PGPASSWORD
-	case $SERVER_ENVIRONMENT in *PGPASSWORD=*) return 1 ;; esac
-	printf '%s\n' "$FD_secret_passfile" | replace_owned "$DATA/replication.pgpass" 2>/dev/null
 }
 
 # Set synchronous_standby_names on a primary, or on a standby that is about to be promoted.

@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from failoverd.config.encryption import binds_channel
 from failoverd.config.models import Cluster, Replication, Sql
 from failoverd.setup.editing.missing_lines import (
     CONFIG,
@@ -193,6 +194,8 @@ def _missing_rules(member: Member, rules: Sequence[str], cluster: Cluster) -> It
         if (rule := file.first_match(login, has_tls=has_tls)) is None:
             return len(file.rules)
         is_admitted = rule.admits(has_certificate=bool(section and section.sslcert))
+        if login.address and (section is None or binds_channel(section)):
+            is_admitted &= rule.method in ("scram-sha-256", "md5")  # The latter also uses SCRAM.
         return None if is_admitted else file.rules.index(rule)
 
     obstacles = {

@@ -28,7 +28,7 @@ for file in /etc/systemd/system/*.service.d/failoverd-upgraded.conf; do
 done
 [ -n "$data_dir" ] || exit 0
 
-for name in standby.signal failoverd.guard replication.pgpass; do
+for name in standby.signal failoverd.guard replication.pgpass pgsql_tmp/replication.pgpass; do
 	! { [ -e "$data_dir/$name" ] || [ -L "$data_dir/$name" ]; } || say data_file "$name"
 done
 [ -z "$(ls -A "$data_dir.failoverd" 2>/dev/null)" ] || say old_data "$data_dir.failoverd"

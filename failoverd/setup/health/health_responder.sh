@@ -197,14 +197,17 @@ query() {
 	[ -n "$ROWS" ]
 }
 
-# The TCP timeouts end psql if the server's host is lost.
+# The TCP timeouts end psql if the server's host is lost. If the standby requires TLS, its upstream must
+# prove its identity by channel binding.
 run_psql() {
-	query_host=$1 query_port=$2
+	query_host=$1 query_port=$2 tls=''
 	shift 2
+	[ "$query_host" = "$socket_dir" ] || [ "$BINDING" != t ] ||
+		tls='sslmode=require channel_binding=require sslrootcert=/nonexistent sslcert=/nonexistent'
 	PGCONNECT_TIMEOUT=0 PGAPPNAME=failoverd-health PGPASSFILE=$passfile PGGSSENCMODE=disable \
 		PGOPTIONS="-c statement_timeout=${STATEMENT_S}s"' -c search_path=pg_catalog -c default_transaction_read_only=on -c default_transaction_isolation=read\ committed' \
 		exec "$bin_dir/psql" -XAtqw -v ON_ERROR_STOP=1 -h "$query_host" -p "$query_port" -U "$role" \
-		-d "dbname=postgres tcp_user_timeout=${CONNECT_S}000 keepalives_idle=1 keepalives_interval=1" "$@"
+		-d "dbname=postgres tcp_user_timeout=${CONNECT_S}000 keepalives_idle=1 keepalives_interval=1 $tls" "$@"
 }
 
 # A standby is usable once it has streamed since its start. That excludes a fenced old primary, which
@@ -227,6 +230,7 @@ select pid, target - '0/0',
             when pg_last_wal_replay_lsn() >= target then 0
             else age_ms end,
        (extract(epoch from silence) * 1000)::int8, replayed - '0/0', sender_port, sender_host,
+       conninfo ~ '(^| )sslmode=(require|verify)' and sender_host !~ '^[/@]',
        encode(convert_to(coalesce(substring(conninfo from '(?:^| )application_name=(.*)'),
                                   substring(conninfo from '_application_name=(.*)')) || ' ', 'UTF8'), 'hex')
   from (select *, (extract(epoch from last_msg_send_time - pg_last_xact_replay_timestamp() + silence)
@@ -318,21 +322,21 @@ read_role_from_cache() {
 #   UPSTREAM, HEARD_AT   the upstream server's position, and when it was reported
 #   CURRENT_AT           the standby has replayed every commit up to this time
 #   SYNCHRONOUS, SYNCHRONOUS_AT   whether the upstream lists it as synchronous, and when it did
-#   NAME_HEX, SENDER_PORT, SENDER_HOST   how the standby connects to its upstream
+#   NAME_HEX, BINDING, SENDER_PORT, SENDER_HOST   how the standby connects to its upstream
 forget_replication() {
 	RECEIVER_PID=0 QUERIED_AT=$NEVER FAILURES=0 REPLAYED=0 UPSTREAM=0 HEARD_AT=$NEVER CURRENT_AT=$NEVER
-	SYNCHRONOUS='' SYNCHRONOUS_AT=$NEVER NAME_HEX='' SENDER_PORT='' SENDER_HOST=''
+	SYNCHRONOUS='' SYNCHRONOUS_AT=$NEVER NAME_HEX='' BINDING='' SENDER_PORT='' SENDER_HOST=''
 }
 
 load_replication() {
 	IFS='|' read -r RECEIVER_PID QUERIED_AT FAILURES REPLAYED UPSTREAM HEARD_AT CURRENT_AT SYNCHRONOUS \
-		SYNCHRONOUS_AT NAME_HEX SENDER_PORT SENDER_HOST <"$cache_file.lag" || forget_replication
+		SYNCHRONOUS_AT NAME_HEX BINDING SENDER_PORT SENDER_HOST <"$cache_file.lag" || forget_replication
 } 2>/dev/null
 
 save_replication() {
-	printf '%s|%s|%s|%s|%s|%s|%s|%s|%s|%s|%s|%s\n' "$RECEIVER_PID" "$QUERIED_AT" "$FAILURES" "$REPLAYED" \
+	printf '%s|%s|%s|%s|%s|%s|%s|%s|%s|%s|%s|%s|%s\n' "$RECEIVER_PID" "$QUERIED_AT" "$FAILURES" "$REPLAYED" \
 		"$UPSTREAM" "$HEARD_AT" "$CURRENT_AT" "$SYNCHRONOUS" "$SYNCHRONOUS_AT" "$NAME_HEX" \
-		"$SENDER_PORT" "$SENDER_HOST" >"$cache_file.lag"
+		"$BINDING" "$SENDER_PORT" "$SENDER_HOST" >"$cache_file.lag"
 } 2>/dev/null
 
 # Succeed if the known WAL receiver is still streaming, and set RECEIVED to its position.
@@ -354,7 +358,7 @@ note_receiver() {
 	QUERIED_AT=$NOW_MS
 	[ $# -gt 0 ] || return 0
 	replayed_before=$REPLAYED
-	RECEIVER_PID=$1 REPLAYED=$5 SENDER_PORT=$6 SENDER_HOST=$7 NAME_HEX=${8-}
+	RECEIVER_PID=$1 REPLAYED=$5 SENDER_PORT=$6 SENDER_HOST=$7 BINDING=$8 NAME_HEX=${9-}
 	lag_ms=$3 silence_ms=$4
 	if [ "$((NOW_MS - silence_ms))" -ge "$HEARD_AT" ]; then
 		UPSTREAM=$2 HEARD_AT=$((NOW_MS - silence_ms))

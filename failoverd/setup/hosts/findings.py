@@ -44,6 +44,8 @@ class Server:
     """The log directory of a pg_upgrade that has left this server incomplete, or ""."""
     patroni_settings: str = ""
     """The JSON of the dynamic configuration that Patroni last saved in the data directory."""
+    certificate: str = ""
+    """The certificate in ssl_cert_file, in base64, or "" if that file cannot be read."""
 
     @property
     def major(self) -> int:

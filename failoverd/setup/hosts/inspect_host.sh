@@ -14,6 +14,8 @@ ask() {
 		say superuser "$superuser"
 		# Warnings at login, for example about collation versions, come before the result.
 		say sql "$(printf '%s\n' "$answer" | sed -n '/^{/,$p')"
+		say certificate "$(sql -c "select substring(pg_read_file(current_setting('ssl_cert_file'), 0, 100000, true)
+			from '-----BEGIN CERTIFICATE-----([^-]*)')" 2>/dev/null | tr -d '\r\n')"
 		return
 	done
 	say sql_error "$answer"
@@ -27,6 +29,9 @@ select json_build_object(
   'version', current_setting('server_version_num')::int,
   'hba_file', current_setting('hba_file'),
   'ssl', current_setting('ssl')::bool,
+  'can_turn_on_ssl', (select source <> 'command line' and current_setting('ssl_library') <> '' from pg_settings where name = 'ssl'),
+  'has_ssl_rules', exists (select from pg_hba_file_rules where type in ('hostssl', 'hostnossl')),
+  'has_earlier_passfile', (pg_stat_file('replication.pgpass', true)).size is not null,
   'keeps_wal', current_setting('wal_keep_size') <> '0' or current_setting('restore_command') <> '',
   'own_name', coalesce((select substring(setting from 'application_name *= *''?([^ '']+)')
                           from pg_settings where name = 'primary_conninfo'), ''),

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import click
 
+from failoverd.config.encryption import is_converted
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.policy import Mode
 from failoverd.setup.editing.config_edit import load_text
@@ -25,6 +26,7 @@ from failoverd.setup.install.draft import Draft
 from failoverd.setup.install.options import Options
 from failoverd.setup.install.own_host import has_service
 from failoverd.setup.install.run import Run
+from failoverd.setup.planning import encryption
 from failoverd.setup.record.record import read_file
 from failoverd.setup.steps import standby_slots, start_gate
 from failoverd.setup.steps.step_kinds import Kind
@@ -77,15 +79,28 @@ def apply_changes(
         click.echo("\n".join(_to_paste(changes.by_hand, shells)))
     for note in _notes(run.options, choices, changes.by_hand):
         dialogue.say(note)
+    if changes.obstacles:
+        dialogue.say(_unverified_warning(changes.obstacles))
     if not run.options.to_print:
         _reload_if_edited(run, before)
+        _reload_if_converted(run, choices)
         _await_keeper(run, choices.draft, choices.servers[0])
+
+
+def _unverified_warning(obstacles: Sequence[str]) -> str:
+    return "\n".join([
+        "WARNING: failoverd's connections cannot be encrypted and verified yet:",
+        *(f"  - {obstacle}" for obstacle in obstacles),
+        "Once that has changed, run: failoverd setup",
+    ])  # fmt: skip
 
 
 def _effect_on_applications(choices: Choices, pending: Sequence[Step]) -> Iterator[str]:
     """Yield the lines that say what applications will notice of the setup."""
     checks = balancer_text.planned_checks(pending, choices.servers)
-    yield next(balancer_text.moved_check_warnings(checks, choices.servers), NO_INTERRUPTION)
+    effect = next(balancer_text.moved_check_warnings(checks, choices.servers), NO_INTERRUPTION)
+    turns_on_tls = any(step.kind is Kind.TLS for step in pending)
+    yield f"{effect} {encryption.EFFECT}" if turns_on_tls else effect
     cluster = choices.draft.cluster
     if choices.draft.replication_settings and cluster.synchronous != "unmanaged":
         or_keeper = " or for the keeper on this host" if cluster.keeper is not None else ""
@@ -147,6 +162,14 @@ def _reload_if_edited(run: Run, before: str) -> None:
     is_edited = before not in ("", read_file(run.local, str(run.options.file)))
     if is_edited and not has_service(run.local) and run.daemon.status() is not None:
         run.daemon.reload()
+
+
+def _reload_if_converted(run: Run, choices: Choices) -> None:
+    """Make a daemon that setup has not restarted take up the marker for verified connections."""
+    if choices.draft.exists and is_converted(choices.draft.name, choices.cluster):
+        status = run.daemon.status()
+        if status and status.get("encryption_command"):
+            run.daemon.reload()
 
 
 def _await_keeper(run: Run, draft: Draft, primary: Member) -> None:

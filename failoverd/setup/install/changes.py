@@ -6,14 +6,17 @@ import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from failoverd.config.encryption import awaits_conversion
 from failoverd.config.models import Cluster
 from failoverd.setup.execution.run_steps import what_is_left
 from failoverd.setup.hosts.findings import Member
 from failoverd.setup.hosts.shell import Shell
 from failoverd.setup.install.access import password_file
 from failoverd.setup.install.choices import Choices
+from failoverd.setup.install.discovery import configured_name
 from failoverd.setup.install.own_host import daemon_user, final_steps
 from failoverd.setup.install.run import Run
+from failoverd.setup.planning import encryption
 from failoverd.setup.planning.plan import Secrets, host_keys_step, steps_of, with_recorded_rules
 from failoverd.setup.steps import standby_slots, steps
 from failoverd.setup.steps.step_kinds import Kind
@@ -31,12 +34,18 @@ class Changes:
     """The steps that setup runs."""
     by_hand: Sequence[Step]
     """The steps for the operator to paste."""
+    obstacles: Sequence[str] = ()
+    """The reasons why failoverd's connections cannot be verified yet."""
 
 
 def plan_changes(run: Run, choices: Choices) -> Changes:
     """Check the hosts for each step that the choices call for. Raises SetupError."""
     shells = {"": run.local, **{member.name: member.host.machine for member in choices.servers}}
-    needed = _needed_steps(run, choices)
+    name, cluster = choices.draft.name, choices.cluster
+    to_add = [configured_name(host, cluster) for host in choices.draft.newcomers]
+    obstacles = list(encryption.conversion_obstacles(cluster, choices.servers, to_add))
+    encrypts = encryption.should_encrypt(name, cluster, obstacles)
+    needed = _needed_steps(run, choices, encrypts=encrypts)
     missing = what_is_left(needed, shells)
     by_hand = [
         step
@@ -47,17 +56,21 @@ def plan_changes(run: Run, choices: Choices) -> Changes:
     ]
     done = [step for step in needed if step.node and step not in missing]
     pending = [step for step in missing if step not in by_hand]
+    is_due = awaits_conversion(name, cluster)
+    if is_due and not obstacles and not run.options.to_print:
+        pending.append(encryption.marker_step(name, cluster))
     earlier = choices.access.rotation.without_own(pending)
     pending += final_steps(choices.draft, run.local, earlier, starts=not by_hand)
-    return Changes(shells, done, pending, by_hand)
+    return Changes(shells, done, pending, by_hand, obstacles if is_due else ())
 
 
-def _needed_steps(run: Run, choices: Choices) -> Sequence[Step]:
+def _needed_steps(run: Run, choices: Choices, *, encrypts: bool) -> Sequence[Step]:
     """Return all steps in their order, whether or not the hosts have them."""
     draft, servers, templates = choices.draft, choices.servers, choices.templates
     access, secrets = choices.access, choices.access.secrets
     needed = [
         *_access_steps(choices.cluster, run.local, servers, secrets),
+        *steps_of(choices.cluster, servers, secrets, encrypts=encrypts),
         *choices.safeguards.steps,
     ]
     needed += standby_slots.slot_steps(servers) if standby_slots.needs_slots(draft.cluster) else []
@@ -71,7 +84,7 @@ def _needed_steps(run: Run, choices: Choices) -> Sequence[Step]:
 def _access_steps(
     cluster: Cluster, local: Shell, servers: Sequence[Member], secrets: Secrets
 ) -> list[Step]:
-    """Return the steps that create failoverd's credentials and give it access to the hosts."""
+    """Return the steps that create failoverd's credentials and its known_hosts."""
     plan: list[Step] = []
     password, replication = password_file(cluster), cluster.replication.password_file
     daemon = daemon_user(local)
@@ -85,5 +98,4 @@ def _access_steps(
             step = steps.new_file("", what, str(file), content, mode="400", owner=daemon)
             plan.append(step.routine("credentials"))
     plan.append(host_keys_step(str(cluster.ssh.host_keys), servers))
-    plan += steps_of(cluster, servers, secrets)
     return plan

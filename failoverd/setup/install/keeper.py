@@ -15,6 +15,7 @@ from failoverd.config.document import ConfigurationErrors
 from failoverd.config.models import Cluster, Keeper
 from failoverd.config.policy import keeper_directory
 from failoverd.config.replication import is_synchronous_written
+from failoverd.core.facts.encryption import CHANNEL_BINDING
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.failover.sync_setting import is_in_own_format
 from failoverd.core.readiness.server_checks import SPARE_SENDERS
@@ -24,7 +25,7 @@ from failoverd.setup.editing.yaml_edit import flow, with_additions, without
 from failoverd.setup.hosts.findings import Member, known_addresses, streams_from
 from failoverd.setup.hosts.inspection import look_at
 from failoverd.setup.hosts.shell import SetupError, Shell
-from failoverd.setup.planning.plan import gets_application_name
+from failoverd.setup.planning.standby_login import gets_application_name
 from failoverd.setup.steps.synchronous import stays_asynchronous
 from failoverd.text import listed, size, typed_size
 
@@ -187,7 +188,8 @@ def offer_keeper(text: str, name: str, servers: Sequence[Member], local: Shell, 
 def _tls_files(cluster: Cluster) -> Iterator[tuple[str, str]]:
     """Yield each file of the replication role that the keeper reads on this host, and its use."""
     role = cluster.replication
-    if role.sslrootcert not in ("", "system") and role.sslmode not in ("disable", "prefer"):
+    ignores_authority = role.sslmode in ("disable", "prefer", CHANNEL_BINDING)
+    if role.sslrootcert not in ("", "system") and not ignores_authority:
         yield str(cluster.sql.sslrootcert or role.sslrootcert), "verifies the servers"
     if role.sslmode != "disable":
         yield from ((path, "logs in") for path in (role.sslcert, role.sslkey) if path)

@@ -132,7 +132,7 @@ def _create(addition: Addition) -> None:
     members = with_measured_addresses(addition.members, newcomer=future)
     edit = plan_config_edit(addition, future, with_paths=needs_paths(addition, future))
     move_aside = move_aside_steps(future, empty)
-    plan = [s for s in access_steps(addition, edit.cluster, members) if not s.kind.is_sql]
+    plan = [s for s in access_steps(addition, edit.cluster, members) if not s.kind.needs_server]
     plan += edit.templates.host_steps(members)
     own, others = ([s for s in plan if (s.node == name) is is_own] for is_own in (True, False))
     # The new node inherits these changes through the base backup. They are only recorded here, so

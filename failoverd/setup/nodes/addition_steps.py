@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from failoverd.config.encryption import requires_tls
 from failoverd.config.models import Cluster
 from failoverd.config.policy import node_settings
 from failoverd.setup.health import balancer
@@ -18,6 +19,8 @@ from failoverd.setup.planning.plan import (
     with_found,
     with_recorded_rules,
 )
+from failoverd.setup.planning.standby_login import conninfo_steps
+from failoverd.setup.record.record import read_file
 from failoverd.setup.steps.step_kinds import Kind
 from failoverd.setup.steps.steps import Step
 
@@ -32,12 +35,19 @@ def access_steps(addition: Addition, cluster: Cluster, members: Sequence[Member]
     cluster = with_found(cluster, members)
     ssh = node_settings(cluster, new.name).ssh
     has_scram = not (cluster.sql.sslcert or cluster.replication.sslcert)
+    encrypts = requires_tls(session.configuration.name, cluster)
+    secrets = read_secrets(session.local, ssh.key, None, None)
     plan = [
         step
-        for step in steps_of(cluster, members, read_secrets(session.local, ssh.key, None, None))
+        for step in steps_of(cluster, members, secrets, encrypts=encrypts)
         if (has_scram if step.kind is Kind.ACCESS_RULES else step.node == new.name)
         or step.kind.is_sql
+        if step.kind is not Kind.CONNINFO
     ]
+    # The role keeps its password, but a running standby may need that.
+    file = cluster.replication.password_file
+    password = read_file(session.local, str(file)).partition("\n")[0] if file else ""
+    plan += conninfo_steps(cluster, members[0], new, password, encrypts=encrypts)
     plan = session.configuration.templates.unmet(plan, cluster, members)
     host_keys = host_keys_step(str(ssh.host_keys), [new])
     return [*_with_earlier_rules(addition, plan), *gate_steps(addition, cluster, new), host_keys]

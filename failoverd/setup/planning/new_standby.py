@@ -15,13 +15,16 @@ from failoverd.setup.steps.step_kinds import Kind
 from failoverd.setup.steps.steps import Step, server_arguments
 from failoverd.text import listed, sql_literal
 
+DEFAULT_TLS_FILES = ("server.crt", "server.key")
+"""The certificate and key that requirements.sh counts among the configuration files."""
+
 
 def future_member(name: str, needs: Requirements, new: EmptyHost) -> Member:
     """Describe the future standby on the new host, which has the source server's paths and port."""
     source = needs.source.server
     sql: dict[str, object] = {
         **source.sql, "in_recovery": True, "own_name": name, "slot": slot_name(name),
-        "standbys": [], "upstream": None,
+        "standbys": [], "upstream": None, "conninfo": "",
     }  # fmt: skip
     unit = source.unit if new.host.has_systemd else ""
     if source.debian_cluster and new.host.has_systemd:
@@ -91,7 +94,8 @@ def _configuration_files(member: Member, needs: Requirements) -> Iterator[File]:
     # A node that already has a postgresql.auto.conf keeps its own configuration files during the
     # copy, so all of them must then be provided in advance.
     provides_all = bool(listen) and edited == auto_conf
-    if provides_all and any(map(needs.is_in_data_dir, needs.sql["tls_files"])):
+    left_behind = (path for path in needs.sql["tls_files"] if path not in DEFAULT_TLS_FILES)
+    if provides_all and any(map(needs.is_in_data_dir, left_behind)):
         raise SetupError(
             f"{needs.source.name} has its own address in listen_addresses, set by ALTER SYSTEM."
             " Move that setting to postgresql.conf, then try again. Nothing was changed."

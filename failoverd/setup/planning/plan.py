@@ -12,7 +12,6 @@ from typing import Any
 import yaml
 from pydantic import ValidationError
 
-from failoverd.config.conninfo import NotUnderstood, parse_conninfo
 from failoverd.config.grants import (
     has_password,
     verifier,
@@ -28,10 +27,11 @@ from failoverd.core.facts.reserved_names import REPLICATION_ROLE
 from failoverd.core.facts.values import NodeName
 from failoverd.core.facts.versions import NEWEST_MAJOR, OLDEST_MAJOR
 from failoverd.daemon.connections import installed_program
-from failoverd.effects.conninfo import has_stored_password
 from failoverd.setup.hosts.findings import Member, replicates_from
 from failoverd.setup.hosts.shell import SetupError
+from failoverd.setup.planning.encryption import tls_steps
 from failoverd.setup.planning.replication_tls import tls_keys
+from failoverd.setup.planning.standby_login import conninfo_steps
 from failoverd.setup.steps import steps
 from failoverd.setup.steps.restore_command import restore_command_steps
 from failoverd.setup.steps.standby_slots import earlier_limit_steps
@@ -181,9 +181,15 @@ def refuse(members: Sequence[Member], has_made: Callable[[str, str], bool]) -> N
             )
 
 
-def steps_of(cluster: Cluster, members: Sequence[Member], secrets: Secrets) -> Iterator[Step]:
-    """Yield the setup steps for the database hosts: roles, SSH and pg_hba.conf access, settings."""
-    primary = members[0]
+def steps_of(
+    cluster: Cluster, members: Sequence[Member], secrets: Secrets, *, encrypts: bool = False
+) -> Iterator[Step]:
+    """Yield the setup steps for the database hosts: roles, SSH and pg_hba.conf access, settings.
+
+    With `encrypts`, the servers get TLS, and the standbys require channel binding.
+    """
+    primary, password = members[0], secrets.replication_password
+    yield from tls_steps(members) if encrypts else ()
     yield from _role_steps(cluster, primary, secrets)
     for member in members:
         yield from earlier_limit_steps(member)
@@ -200,7 +206,7 @@ def steps_of(cluster: Cluster, members: Sequence[Member], secrets: Secrets) -> I
             steps.kept_wal(member) for member in members if not member.server.sql["keeps_wal"]
         )
     for member in members:
-        yield from _conninfo_steps(cluster, primary, member, secrets.replication_password)
+        yield from conninfo_steps(cluster, primary, member, password, encrypts=encrypts)
 
 
 def login_steps(cluster: Cluster, member: Member, public_key: str) -> Iterator[Step]:
@@ -215,43 +221,6 @@ def sudo_steps(cluster: Cluster, member: Member) -> Iterator[Step]:
     unit = member.server.unit or (configured if member.host.has_systemd else "")
     if unit and not member.host.lacks_sudo:
         yield steps.sudo_rules(member, unit)
-
-
-def gets_application_name(primary: Member, member: Member) -> bool:
-    """Return whether setup writes the node's name into its primary_conninfo."""
-    try:
-        options = parse_conninfo(member.server.sql["conninfo"])
-    except NotUnderstood:
-        return False
-    # No file can hold sslpassword, and a reload would log it. `check` reports the missing name.
-    may_name = options and "sslpassword" not in options and not primary.server.sql["synchronous"]
-    return bool(may_name) and not (member.is_primary or member.server.sql["own_name"])
-
-
-def _conninfo_steps(
-    cluster: Cluster, primary: Member, member: Member, password: str
-) -> Iterator[Step]:
-    """Yield the step that updates a node's primary_conninfo, if it needs one.
-
-    A standby needs the application_name by which the primary identifies it. Any node that logs in
-    as the replication role needs its current password, even a primary, which may be demoted.
-    """
-    try:
-        options = parse_conninfo(member.server.sql["conninfo"])
-    except NotUnderstood:
-        return
-    changes, user = [], cluster.replication.user
-    if gets_application_name(primary, member):
-        options["application_name"] = member.name
-        changes.append(f"application_name={member.name}")
-    if password and options.get("user") == user:
-        is_new = not has_password(primary.server.sql["passwords"].get(user, ""), password)
-        if options.get("password") != password and (is_new or has_stored_password(options)):
-            options["password"] = password
-            changes.append(f"the current password of {user}")
-    if changes:
-        title = f"{' and '.join(changes)} in its primary_conninfo"
-        yield steps.primary_conninfo(member, title, options)
 
 
 def host_keys_step(path: str, servers: Sequence[Member]) -> Step:

@@ -69,6 +69,8 @@ with_included() (
 	sql -c "select sourcefile from pg_file_settings where sourcefile is not null
 	         union select setting from pg_settings where name in ('config_file', 'hba_file', 'ident_file')" |
 		while IFS= read -r file; do with_included "$file" 0; done
+	sql -c "select current_setting('data_directory') || '/' || setting from pg_settings
+	         where current_setting('ssl') = 'on' and name ~ '^ssl_' and setting in ('server.crt', 'server.key')"
 	[ -z "$debian_cluster" ] || find "/etc/postgresql/$debian_cluster/" -type f ! -name '*.before-failoverd'
 } | sort -u | while IFS= read -r file; do
 	if [ -d "$file" ]; then say included_dir "$file"; else say_file config "$file"; fi

@@ -131,6 +131,15 @@ can_sql() {
 	esac
 }
 
+can_conninfo() { can_replace "$data_dir/postgresql.auto.conf" as_owner; }
+
+can_tls() {
+	can_replace "$data_dir/postgresql.auto.conf" as_owner
+	has_certificate || are_readable server.crt server.key || for file in "$data_dir/server.crt" "$data_dir/server.key"; do
+		[ ! -e "$file" ] || refuse "$file is not part of a readable certificate and key. Complete it, or move it away."
+	done
+}
+
 can_access_rules() {
 	find_file
 	can_replace "$file"

@@ -18,6 +18,9 @@ edit_file() {
 		printf '%s\n' "$edited" ${3:+"$3"} | write_as as_owner replace_file "$1"
 }
 
+# write_setting LINE: replace a setting in postgresql.auto.conf. ALTER SYSTEM may be disabled.
+write_setting() { edit_file "$data_dir/postgresql.auto.conf" "/^[[:space:]]*${1%% *}[[:space:]=]/d" "$1"; }
+
 # Restrict search_path, so that functions and operators of ordinary users never run as superuser.
 sql() { PGOPTIONS='-c search_path=pg_catalog,pg_temp -c client_min_messages=error' run_sql "$@"; }
 

@@ -11,6 +11,7 @@ class Kind(enum.StrEnum):
 
     ACCESS_RULES = "access_rules"
     AUTHORIZED_KEY = "authorized_key"
+    CONNINFO = "conninfo"
     EDIT = "edit"
     FILE = "file"
     HEALTH_RESPONDER = "health_responder"
@@ -28,10 +29,16 @@ class Kind(enum.StrEnum):
     START_GATE = "start_gate"
     SUDO_RULES = "sudo_rules"
     SYNCHRONOUS = "synchronous"
+    TLS = "tls"
 
     @property
     def is_sql(self) -> bool:
         return self in (Kind.SQL, Kind.ROLE, Kind.KEPT_WAL)
+
+    @property
+    def needs_server(self) -> bool:
+        """Return whether the server must run. A new standby gets such a change with its copy."""
+        return self.is_sql or self in (Kind.CONNINFO, Kind.TLS)
 
     @property
     def script(self) -> str:

@@ -11,10 +11,8 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from failoverd.config.conninfo import parse_conninfo
 from failoverd.config.grants import OF_PG_REWIND, grants, quoted, replication_grants
 from failoverd.core.readiness.server_checks import MANAGED, PRIVILEGES, grant_statements
-from failoverd.effects.conninfo import PASSFILE, passfile_line, write_conninfo
 from failoverd.host_program.program import utilities_for
 from failoverd.setup.hosts.findings import Member
 from failoverd.setup.scripts import read_scripts
@@ -40,7 +38,7 @@ _HELPERS = {
     Kind.RETIRE: ["stop"],
 }
 """Maps a kind of step to the helper scripts that must be sent with its own."""
-_ONLY_FOR_ACTING = ("content", "server_content", "statements", "secret")
+_ONLY_FOR_ACTING = ("content", "server_content", "statements", "secret", "role_secret")
 """The arguments that are long or may hold secrets. The undo script and the record omit them."""
 
 
@@ -117,7 +115,9 @@ class Step:
         If it could not, the script prints the reason and exits with a nonzero status.
         """
         checks = read_scripts("steps/preconditions.sh")
-        return f"{self._text('secret')}{checks}can_{self.kind.script}\nexit $REFUSED\n"
+        return (
+            f"{self._text('secret', 'role_secret')}{checks}can_{self.kind.script}\nexit $REFUSED\n"
+        )
 
     @property
     def act(self) -> str:
@@ -356,39 +356,6 @@ def kept_wal(member: Member) -> Step:
         auto_conf_line="wal_keep_size = '1GB'",
     )
     return replace(step, kind=Kind.KEPT_WAL, summary="wal_keep_size = 1GB")
-
-
-def primary_conninfo(member: Member, title: str, options: Mapping[str, str]) -> Step:
-    """Return a step that sets primary_conninfo, unless it has changed since the inspection.
-
-    A reload logs the new value, so a password among the options goes to a file instead.
-    """
-    public = {name: value for name, value in options.items() if name != "password"}
-    more, path = {"session_options": UNLOGGED}, f"{member.server.data_dir}/{PASSFILE}"
-    if password := options.get("password"):
-        # The WAL receiver finds a relative path even after the data directory has been moved.
-        public["passfile"], line = PASSFILE, passfile_line(password)
-        more |= {"passfile": path, "secret": line, "password_sum": checksum(f"{line}\n")}
-        title += f"\nthe password goes to {path}, which keeps it out of the server's log"
-    # Any change of the text, even of its quoting, would end the replication connection.
-    text = member.server.sql["conninfo"]
-    text = text if parse_conninfo(text) == public else write_conninfo(public)
-    current, new = "current_setting('primary_conninfo')", sql_literal(text)
-    step = sql_step(
-        member, title, f"select {current} = {new}",
-        f"select format('alter system set primary_conninfo = %L', {new})"
-        f" where encode(sha256(textsend({current})), 'hex') = '{member.server.sql['conninfo_sum']}'"
-        f" \\gexec\n{RELOAD}",
-        "", **more,
-    )  # fmt: skip
-    if not password:
-        return step
-    first = (
-        f"# First, write the line *:*:*:*:PASSWORD to {path}, with the replication password. The"
-        f" file must belong to {member.server.owner} and have mode 600.\n"
-        f"test -s {shlex.quote(path)} &&\n"
-    )
-    return replace(step, instead=first + step.instead)
 
 
 def end_sessions(member: Member, addresses: Sequence[str]) -> Step:

@@ -11,7 +11,7 @@ from failoverd.config.policy import node_settings
 from failoverd.config.replication import with_replication
 from failoverd.core.readiness.maintained_setting import RECORDS_DIRECTORY, SettingKind
 from failoverd.durable_file import exists
-from failoverd.effects.conninfo import PASSFILE
+from failoverd.effects.conninfo import EARLIER_PASSFILE, PASSFILE
 from failoverd.setup.execution.installed import ROLES, Installed, find_on, installed_on
 from failoverd.setup.hosts.findings import Member, not_named
 from failoverd.setup.hosts.inspection import look_at
@@ -252,8 +252,8 @@ def _files_left(host: Installed) -> Iterator[str]:
     if host.value("masked_unit") or host.value("blocking_drop_in"):
         for path in host.facts.get("other_version", ()):
             yield f"{path}, which may hold the data from before a major upgrade"
-    if host.has_file(PASSFILE):
-        yield f"{data_dir}/{PASSFILE}, the password file for primary_conninfo"
+    for name in filter(host.has_file, (PASSFILE, EARLIER_PASSFILE)):
+        yield f"{data_dir}/{name}, the password file for primary_conninfo"
     for old_data in host.facts.get("old_data", ()):
         yield f"{old_data}, which holds WAL or data that a rejoin or a rebuild has saved"
     rules = [rule for rule in host.facts.get("hba", ()) if "failoverd" in rule.partition("#")[0]]

@@ -6,6 +6,7 @@ import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from failoverd.config.encryption import requires_tls
 from failoverd.config.grants import predefined_roles
 from failoverd.config.models import Cluster
 from failoverd.config.policy import node_settings
@@ -244,7 +245,7 @@ def _needs_copy(step: Step, needs: requirements.Requirements) -> bool:
         return not step.arguments["unit"]  # No unit would register the new data directory.
     if step.kind is Kind.ACCESS_RULES:
         return needs.is_in_data_dir(needs.source.server.sql["hba_file"])
-    return step.kind.is_sql
+    return step.kind.needs_server
 
 
 def _inspect_standby(
@@ -271,7 +272,9 @@ def _installation_steps(
 ) -> Iterator[Step]:
     """Yield the steps of an ordinary setup for the new servers. The roles keep their passwords."""
     primary, secrets = members[0], read_secrets(session.local, cluster.ssh.key, None, None)
-    plan = [*steps_of(cluster, members, secrets), *(gate.step() for gate in gates)]
+    encrypts = requires_tls(session.configuration.name, cluster)
+    plan = [*steps_of(cluster, members, secrets, encrypts=encrypts)]
+    plan += [gate.step() for gate in gates]
     if gates and primary.host.health_address:
         plan += balancer.health_steps(gates, session.local, session.configuration.file)
     has_scram = not (cluster.sql.sslcert or cluster.replication.sslcert)

@@ -257,7 +257,7 @@ async def test_unarchived_wal_of_a_stopped_primary_survives_the_first_checkpoint
     old_host = servers.host_client(pair.pg1)
     stopped = await old_host.act("stop", mode="immediate", start=start, timeline="1", seconds="5")
     pair.context.wal[PG1] = wal_on_disk(stopped, EPOCH)
-    replication = Replication(user=postgres.SUPERUSER)
+    replication = Replication(user=postgres.SUPERUSER, sslmode="prefer")
     pair.context.nodes[PG1] = replace(pair.context.nodes[PG1], replication=replication)
     await pair.promote(has_all_wal=True)
     postgres.sql(pair.pg2, "checkpoint;")

@@ -18,6 +18,7 @@ from failoverd.core.facts.values import Epoch, NodeName
 from failoverd.core.state.effects import Refresh, Repoint
 from failoverd.core.state.results import EffectFailed, Refreshed
 from failoverd.demo import postgres
+from failoverd.effects.conninfo import PASSFILE
 from failoverd.effects.perform import perform
 from failoverd.effects.refresh import passfile_arguments
 from failoverd.transport.host_facts import host_facts
@@ -237,18 +238,23 @@ def stream_with_password_file(primary, standby, secret):
     rules = primary.data_dir / "pg_hba.conf"
     rules.write_text(f"host replication copier 127.0.0.1/32 scram-sha-256\n{rules.read_text()}")
     postgres.sql(primary, "select pg_reload_conf();")
-    write_as_owner(standby, "replication.pgpass", "*:*:*:*:old")
-    conninfo = f"host=127.0.0.1 port={primary.port} user=copier passfile=replication.pgpass"
+    (folder := standby.data_dir / "pgsql_tmp").mkdir()
+    shutil.chown(folder, standby.data_dir.stat().st_uid)
+    write_as_owner(standby, PASSFILE, "*:*:*:*:old")
+    conninfo = f"host=127.0.0.1 port={primary.port} user=copier passfile={PASSFILE}"
     set_setting(standby, "primary_conninfo", conninfo)
     secret.touch(mode=0o600)
     secret.write_text("old\n")
     context = effect_context(primary, standby)
-    node = replace(context.nodes[PG2], replication=Replication(user="copier", password_file=secret))
+    node = replace(
+        context.nodes[PG2],
+        replication=Replication(user="copier", password_file=secret, sslmode="prefer"),
+    )
     return replace(context, nodes={**context.nodes, PG2: node})
 
 
 async def test_standby_gets_a_new_password_once_its_upstream_accepts_it(primary, standby, tmp_path):
-    secret, passfile = tmp_path / "replication", standby.data_dir / "replication.pgpass"
+    secret, passfile = tmp_path / "replication", standby.data_dir / PASSFILE
     context = stream_with_password_file(primary, standby, secret)
     node = context.nodes[PG2]
     assert not await outdated(standby, **passfile_arguments(node))

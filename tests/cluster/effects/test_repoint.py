@@ -363,7 +363,7 @@ async def test_fallback_login_never_verifies_less(failed_over, sslmode, falls_ba
     context = effect_context(failed_over.pg2)
     node = context.nodes[PG2]
     user = parse_conninfo(dict(failed_over.saved[FROZEN].values)["primary_conninfo"])["user"]
-    node = replace(node, replication=Replication(user=user))
+    node = replace(node, replication=Replication(user=user, sslmode="prefer"))
     attempt = Attempt(replace(context, nodes={PG2: node}), PG2, "")
     credentials = await try_credentials(attempt, f"user=unknown sslmode={sslmode}", node)
     assert bool(credentials.fallback) is falls_back, credentials.note

@@ -162,7 +162,7 @@ async def test_old_primary_gets_a_slot_although_its_host_has_gone_since_the_fenc
     postgres.stop(primary)
     context.wal[PG1] = WalOnDisk(EPOCH, WalEnd(Timeline(1), Lsn(0), Lsn(0)), 2**24, 8192)
     postgres.sql(standby, "select pg_promote();")
-    old = replace(context.nodes[PG1], replication=Replication(user="postgres"))
+    old = replace(context.nodes[PG1], replication=Replication(user="postgres", sslmode="prefer"))
     context = replace(context, nodes={**context.nodes, PG1: old})
     primary.data_dir.rename(primary.directory / "gone")
     try:

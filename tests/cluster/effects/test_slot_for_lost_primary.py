@@ -38,7 +38,8 @@ async def test_lost_primary_gets_a_slot_only_if_that_is_harmless(
     new = running(servers.start_primary(installation, work_dir, "pg2", **settings))
     context = effect_context(new, installation.server("pg1", work_dir))
     nodes = {
-        n: replace(node, replication=Replication(user="r")) for n, node in context.nodes.items()
+        n: replace(node, replication=Replication(user="r", sslmode="prefer"))
+        for n, node in context.nodes.items()
     }
     effect = PreparePrimary(PG2, Epoch(1), (Slot(PG1, True, FOR_REJOIN, None),))
 

@@ -67,7 +67,7 @@ def test_receiver_lease_and_relay_each_leave_one_login(primary, work_dir):
 
 async def test_repeated_and_concurrent_trials_leave_one_login(primary):
     address = SqlAddress("127.0.0.1", primary.port, "postgres", "postgres", lambda: None, "disable")
-    host, role = servers.host_client(primary).host, Replication(user="postgres")
+    host, role = servers.host_client(primary).host, Replication(user="postgres", sslmode="prefer")
     node = Node(PG1, host, address, {}, replication=role)
     with locked(primary, "pg_authid"):
         for _ in range(2):

@@ -100,7 +100,7 @@ def role_of(tmp_path, user="copier", password=PASSWORD):
     file = tmp_path / "password"
     file.write_text(password)
     file.chmod(0o600)
-    return Replication(user=user, password_file=file)
+    return Replication(user=user, password_file=file, sslmode="prefer")
 
 
 async def test_healthy_standby_rehearses_cleanly_without_a_trace(cluster, tmp_path):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -23,6 +24,19 @@ FILTER = (
     "add table inet lab\n"
     "add chain inet lab input { type filter hook input priority 0; policy accept; }\n"
 )
+
+_CAPTURE = """
+import select, socket, sys
+ETH_P_ALL, SO_RCVBUFFORCE, SOL_PACKET, PACKET_STATISTICS = 3, 33, 263, 6
+tap = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL))
+tap.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 256 << 20)
+with open(sys.argv[1], "wb") as file:
+    while tap in select.select([tap, sys.stdin], [], [])[0]:
+        packet, (_, _, direction, *_) = tap.recvfrom(1 << 17)
+        if direction != socket.PACKET_OUTGOING:
+            file.write(packet)
+sys.exit(any(tap.getsockopt(SOL_PACKET, PACKET_STATISTICS, 8)[4:]))  # the dropped packets
+"""
 
 
 class Network:
@@ -71,6 +85,16 @@ class Network:
             yield
         finally:
             self._ip(f"link set near-{site} master br0")
+
+    @contextlib.contextmanager
+    def capture(self, file: Path) -> Iterator[None]:
+        """Write every packet on the lab's cables to the file, until the block ends."""
+        enter = ["nsenter", "--target", str(self._init.pid), "--net", "--"]
+        command = [*enter, sys.executable, "-c", _CAPTURE, str(file)]
+        with subprocess.Popen(command, stdin=subprocess.PIPE) as capturing:
+            wait_until(file.exists, 30, "the capture has begun")
+            yield
+        assert capturing.returncode == 0, "the capture has missed packets"
 
     def _bridge(self, host: Host) -> str:
         return self._bridges.get(host.name, "br0")

@@ -166,7 +166,7 @@ def test_one_setup_on_a_new_host_replaces_a_lost_monitor(lab):
         access = server.run(["cat", KEYS, server.sql("show hba_file")]).stdout
         assert '"192.0.2.1"' not in access
         assert "192.0.2.1/32" not in access
-        assert password in server.run(["cat", f"{DATA_DIR}/replication.pgpass"]).stdout
+        assert password in server.run(["cat", f"{DATA_DIR}/pgsql_tmp/replication.pgpass"]).stdout
         assert health in server.run(["cat", "/etc/failoverd-health/pgpass"]).stdout
     assert "Everything is already set up" in failoverd(new, "setup", "--yes")
     pg2.systemctl("restart", pg2.service)

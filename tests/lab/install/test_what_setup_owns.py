@@ -22,7 +22,7 @@ PLACEHOLDERS = {
     "MONITOR": r"192\.0\.2\.1", "NODE": r"192\.0\.2\.1\d", "STANDBY": r"pg\d", "ID": r"\w+",
 }  # fmt: skip
 OF_THE_SYSTEM = re.compile(
-    rf"/var/lib/systemd/.*|/var/tmp/systemd-private-.*|{DATA_DIR}/(?![^/]*failoverd)[^/]+/.*"
+    rf"/var/lib/systemd/.*|/var/tmp/systemd-private-.*|{DATA_DIR}/(?![^/]*failoverd|pgsql_tmp/)[^/]+/.*"
 )
 OF_THE_SWITCHOVER = re.compile(r".*/(postmaster\.(pid|opts)|standby\.signal|promote)")
 CHECKED_BY_CONTENT = re.compile(

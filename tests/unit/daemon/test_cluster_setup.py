@@ -188,9 +188,36 @@ def status_of(daemon, **options):
 
 def test_status_names_setup_for_an_unconverted_cluster_and_all_is_well(configured):
     daemon = polled(configured(synchronous="unmanaged"), Daemon())
-    assert "failoverd setup" not in status_screen(status_of(daemon))
+    assert "replication: failoverd setup" not in status_screen(status_of(daemon))
     status = status_of(polled(configured(), daemon))
     assert status["verdict"]["level"] == "well"
     assert "synchronous replication: failoverd setup\n" in f"{status_screen(status)}\n"
     several = status_screen(status_of(daemon, is_one_of_several=True))
     assert "failoverd setup --cluster main" in several
+
+
+@pytest.mark.parametrize(
+    ("keys", "before", "after"),
+    [
+        ({}, "prefer", "channel-binding"),
+        ({"sslmode": "require"}, "require", "channel-binding"),
+        ({"sslmode": "require", "sslrootcert": "/ca"}, "require", "require"),
+        ({"sslcert": "/crt", "sslkey": "/key"}, "prefer", "prefer"),
+        *(({"sslmode": mode}, mode, mode) for mode in ("disable", "prefer", "verify-full")),
+        ({"sslmode": "channel-binding"}, "channel-binding", "channel-binding"),
+    ],
+)
+def test_only_setups_marker_changes_the_sslmode_and_ends_the_note(
+    configured, tmp_path, keys, before, after
+):
+    def observe():
+        ssh, role = {"known_hosts": str(tmp_path / "known_hosts")}, {"user": "replicator", **keys}
+        setup = configured(ssh=ssh, sql=keys, replication=role)
+        node, screen = setup.nodes[PG1], status_screen(status_of(polled(setup, Daemon())))
+        assert node.address.allows_clear_text == node.role_allows_clear_text == ("sslmode" in keys)
+        has_note = "connections: failoverd setup" in screen
+        return node.address.sslmode, node.replication.sslmode, has_note
+
+    assert observe() == (before, before, before != after)
+    (tmp_path / "main.encrypted").touch()
+    assert observe() == (after, after, False)

@@ -967,9 +967,9 @@ async def test_rejoin_does_not_print_or_leave_the_password(installation, work_di
     await host_client(pair.old).act("rejoin_finish")
     assert not list(pair.old.directory.rglob("passfile"))
     # A reload would log a password in the settings.
-    passfile = pair.old.data_dir / "replication.pgpass"
+    passfile = pair.old.data_dir / "pgsql_tmp/replication.pgpass"
     settings = (pair.old.data_dir / "postgresql.auto.conf").read_text()
-    assert " passfile=replication.pgpass'" in settings
+    assert " passfile=pgsql_tmp/replication.pgpass'" in settings
     assert "nobody asks for" not in settings
     assert passfile.read_text() == "*:*:*:*:a word that nobody asks for\n"
     assert passfile.stat().st_mode & 0o777 == 0o600

@@ -285,6 +285,7 @@ BROKEN = [
      "would need a new base backup", "failoverd grants --replication replicator"),
     ("rejoin_login", login_fails(PG1, LoginPurpose.REWIND, outcome=LoginOutcome.BUSY), UNKNOWN,
      "no free connection", ""),
+    ("replication_login", rehearsed(PG2, is_unverified=True), WARN, "any server", "setup"),
     ("rejoin_login", rehearsed(PG2, stricter_tls=(("sslmode", "verify-ca"),)), WARN, "verify less",
      "sslmode: verify-ca"),
     ("durability", setting(PG1, "fsync", "off"), WARN, "fsync is off", "fsync = on"),

@@ -459,7 +459,9 @@ def test_rejoining_node_is_not_counted_as_standby():
 
 
 def test_replication_settings_are_quoted_for_libpq_and_postgresql():
-    replication = Replication(user="re'p", sslrootcert="/etc/a b", sslcert="/c", sslkey="/k")
+    replication = Replication(
+        user="re'p", sslmode="prefer", sslrootcert="/etc/a b", sslcert="/c", sslkey="/k"
+    )
     options = replication_options(replication, "192.0.2.1", 5432)
     written = write_conninfo({**options, "password": "it's a \\ word"})
     assert "user='re\\'p'" in written

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from failoverd.config.grants import verifier
+from failoverd.effects.conninfo import PASSFILE
 from failoverd.setup.execution import installed
 from failoverd.setup.execution.installed import Installed, live_daemons
 from failoverd.setup.hosts.findings import Member, Server
@@ -195,14 +196,15 @@ def test_changed_conninfo_has_its_password_only_in_a_file(conninfo, password):
     plan = steps_for(pair(standby={"conninfo": conninfo, "own_name": ""}))
     (step,) = (step for step in plan if "primary_conninfo" in step.title)
     assert step.arguments["secret"] == f"*:*:*:*:{password}"
-    assert f"passfile={steps.PASSFILE}" in step.arguments["statements"]
-    assert password not in step.arguments["statements"] + step.to_paste + step.title
+    assert f"passfile={PASSFILE}" in step.arguments["setting"]
+    assert password not in step.arguments["setting"] + step.to_paste + step.title
 
 
-def test_conninfo_with_the_current_password_is_left_alone():
+def test_current_password_moves_to_a_file_on_the_primary_too():
     conninfo = f"host=a user={REPLICATION} password={SECRETS.replication_password}"
     plan = steps_for(pair({"conninfo": conninfo}, {"conninfo": conninfo}))
-    assert [step for step in plan if "primary_conninfo" in step.title] == []
+    settings = [step.arguments["conninfo"] for step in plan if "primary_conninfo" in step.title]
+    assert settings == [f"host=a user={REPLICATION} passfile={PASSFILE}"] * 2
 
 
 def test_package_removal_names_the_hosts_unless_setup_was_undone(tmp_path):

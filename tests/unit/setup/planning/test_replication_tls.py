@@ -12,7 +12,7 @@ from tests.support.inspected_hosts import pair
 @pytest.mark.parametrize(
     ("written", "in_use", "expected"),
     [
-        ("sslmode=prefer sslrootcert=/ca", "", ("prefer", "")),
+        ("sslmode=prefer sslrootcert=/ca", "", ("channel-binding", "")),
         ("sslmode=require", "", ("require", "")),
         ("sslmode=require sslrootcert=/ca", "", ("require", "/ca")),
         ("sslmode=verify-ca", "", ("verify-ca", "/home/pg/.postgresql/root.crt")),

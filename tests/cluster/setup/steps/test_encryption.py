@@ -1,0 +1,141 @@
+"""Setup's steps turn on TLS and make a standby verify its upstream, on real servers."""
+
+from __future__ import annotations
+
+import subprocess
+from dataclasses import replace
+
+import pytest
+
+from failoverd.config.conninfo import parse_conninfo
+from failoverd.config.models import Cluster
+from failoverd.demo import postgres
+from failoverd.demo.postgres import sql
+from failoverd.effects.conninfo import EARLIER_PASSFILE, PASSFILE, passfile_line, setting
+from failoverd.setup.execution.run_steps import what_is_left
+from failoverd.setup.hosts.findings import Member
+from failoverd.setup.hosts.inspection import look_at
+from failoverd.setup.hosts.shell import Shell
+from failoverd.setup.planning.encryption import conversion_obstacles, tls_steps
+from failoverd.setup.planning.standby_login import conninfo_steps
+from tests.cluster.harness import servers
+
+pytestmark = pytest.mark.long
+
+ROLE, ROLE_PASSWORD, OWN_PASSWORD = "failoverd_replication", "the role's", "a \\ own: s3cret"
+CLUSTER = Cluster.model_validate({"nodes": {"pg1": {"host": "a"}, "pg2": {"host": "b"}}})
+STREAMS = """select usename || ' ' || ssl from pg_stat_replication join pg_stat_ssl using (pid)
+    where state = 'streaming'"""
+
+
+def inspected(*running):
+    host = look_at(Shell(""), [ROLE])
+    by_port = {server.port: server for server in host.servers}
+    host = replace(host, managers=())  # Other tests start them.
+    return [Member(server.name, host, by_port[server.port]) for server in running]
+
+
+def carry_out(plan):
+    for step in what_is_left(plan, {step.node: Shell("") for step in plan}):
+        for script in (step.precondition, step.act):
+            if (result := Shell("").run(script)).status:
+                return result.complaint
+    return ""
+
+
+def planned(primary, standby):
+    members = inspected(primary, standby)
+    logins = conninfo_steps(CLUSTER, *members, ROLE_PASSWORD, encrypts=True)
+    return [*tls_steps(members), *logins]
+
+
+def stream_as_own_role(primary, standby, method, options):
+    rules = f"local all all trust\nhost replication own 127.0.0.1/32 {method}\n"
+    rules += f"host replication,postgres {ROLE} 127.0.0.1/32 scram-sha-256\n"
+    (primary.data_dir / "pg_hba.conf").write_text(rules)
+    sql(
+        primary,
+        f"""set password_encryption = 'scram-sha-256';
+        create role own login replication password $${OWN_PASSWORD}$$;
+        create role {ROLE} login replication password $${ROLE_PASSWORD}$$;
+        select pg_reload_conf()""",
+    )
+    conninfo = f"host=127.0.0.1 port={primary.port} user=own application_name=pg2 {options}"
+    with (standby.data_dir / "postgresql.auto.conf").open("a") as file:
+        file.write(setting("primary_conninfo", conninfo) + "\n")
+    sql(standby, "select pg_reload_conf()")
+    servers.wait_until(lambda: sql(primary, STREAMS) == "own false", "it streams as its own role")
+
+
+INLINE = r"password='a \\ own: s3cret'"
+
+
+@pytest.mark.parametrize("binaries", servers.each_major())
+@pytest.mark.parametrize(
+    ("method", "options", "role"),
+    [
+        ("scram-sha-256", INLINE, "own"),
+        ("scram-sha-256", f"passfile={EARLIER_PASSFILE}", "own"),
+        ("password", INLINE, ROLE),
+    ],
+)
+def test_standby_verifies_and_keeps_its_role_if_that_can(
+    installations, binaries, method, options, role
+):
+    with servers.cluster(installations(binaries), "pg2", **servers.RETRIES_SOON) as cluster:
+        primary, standby = cluster.pg1, cluster["pg2"]
+        earlier = standby.data_dir / EARLIER_PASSFILE
+        earlier.write_text(passfile_line(OWN_PASSWORD) + "\n")
+        earlier.chmod(0o600)
+        if standby.become:
+            servers.chown_to_server_user(earlier)
+        stream_as_own_role(primary, standby, method, options)
+
+        plan = planned(primary, standby)
+        assert not any(word in step.to_paste for step in plan for word in ("s3cret", "PRIVATE"))
+        assert carry_out(plan) == ""
+
+        servers.wait_until(lambda: sql(primary, STREAMS) == f"{role} true", "it streams over TLS")
+        in_use = parse_conninfo(sql(standby, "show primary_conninfo"))
+        assert (in_use["channel_binding"], in_use["passfile"]) == ("require", PASSFILE)
+        assert "s3cret" not in (standby.data_dir / "postgresql.auto.conf").read_text()
+        assert not earlier.exists()
+        plan = planned(primary, standby)
+        assert what_is_left(plan, {step.node: Shell("") for step in plan}) == []
+
+
+def test_existing_certificate_is_used_and_an_unusable_key_leaves_ssl_off(primary):
+    servers.install_certificate(primary)
+    key, certificate = primary.data_dir / "server.key", primary.data_dir / "server.crt"
+    before = certificate.read_bytes()
+    key.chmod(0o644)
+    assert "ssl stays off" in carry_out(list(tls_steps(inspected(primary))))
+    postgres.stop(primary)
+    servers.start(primary)
+
+    key.chmod(0o600)
+    assert carry_out(list(tls_steps(inspected(primary)))) == ""
+    assert (sql(primary, "show ssl"), certificate.read_bytes()) == ("on", before)
+
+
+def test_missing_certificate_of_the_distribution_is_replaced_by_an_own_one(primary):
+    with (primary.data_dir / "postgresql.conf").open("a") as file:
+        file.write("ssl_cert_file = '/nonexistent/cert.pem'\nssl_key_file = '/nonexistent/key'\n")
+    postgres.stop(primary)
+    servers.start(primary)
+    assert carry_out(list(tls_steps(inspected(primary)))) == ""
+    assert sql(primary, "show ssl_cert_file") == "server.crt"
+
+
+def test_obstacles_are_an_absent_node_dormant_rules_and_an_ed25519_certificate(primary):
+    def obstacles():
+        return " ".join(conversion_obstacles(CLUSTER, inspected(primary)))
+
+    assert obstacles() == "pg2 was not reached."
+    files = ["-keyout", primary.data_dir / "server.key", "-out", primary.data_dir / "server.crt"]
+    command = ["openssl", "req", "-x509", "-nodes", "-subj", "/CN=x", "-newkey", "ed25519", *files]
+    subprocess.run(command, check=True, capture_output=True)
+    assert "needs a signature by RSA or ECDSA" in obstacles()
+    with (primary.data_dir / "pg_hba.conf").open("a") as file:
+        file.write("hostnossl all all 192.0.2.0/24 trust\n")
+    assert "hostssl or hostnossl" in obstacles()
