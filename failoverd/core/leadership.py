@@ -127,8 +127,13 @@ class LeadershipStatus:
     def sentence(self) -> str:
         """Describe the leadership in one sentence.
 
-        Return an empty string for a standalone daemon.
+        Return an empty string for a standalone daemon that acts.
         """
+        if self.kind == "none" and not self.leads:
+            return (
+                f"the failoverd at {self.leader} already manages this cluster, so this daemon only"
+                " observes until that one has stopped"
+            )
         if self.kind == "none":
             return ""
         if self.failing and self.state_unreadable:

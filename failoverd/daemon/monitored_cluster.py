@@ -165,6 +165,8 @@ class MonitoredCluster:
             document["readers"] = readers
         if end_to_end := supervisor.end_to_end.status():
             document["end_to_end"] = end_to_end
+        if standing.kind == "none" and not standing.leads:
+            document["headline"] = ("Another failoverd manages this cluster.", "")
         signal = self._refused_signal
         if signal and now.wall - signal["at"] < REFUSED_SIGNAL_S:
             document["refused_signal"] = signal

@@ -22,6 +22,7 @@ from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.values import Epoch, Instant, NodeName
 from failoverd.core.failover.fallback import awaits_probe_before_fallback
 from failoverd.core.failover.redirection import is_fencing_lost_host
+from failoverd.core.policy import Mode
 from failoverd.core.readiness.comparison.collations import nodes_with_other_collation
 from failoverd.core.readiness.comparison.missing_data import nodes_lacking_data
 from failoverd.core.readiness.end_to_end import Verification
@@ -158,6 +159,8 @@ class Supervisor:
         self._wal: dict[NodeName, WalOnDisk] = {}
         self.replication_password = ReplicationPassword(self, self._keeper.hasten)
         self._stop_requested_at: Instant | None = None
+        self._before_yielding: Machine | None = None
+        """The state from which to take over from a daemon that came first, as after a restart."""
         self._is_restart = False
         self._stopped = False
         self._pending_setup: ClusterSetup | None = None
@@ -228,6 +231,7 @@ class Supervisor:
                 self.replication_password.expire_stamp()
             self._keeper.update()
             self.leadership.use_nodes({name: node.host for name, node in self.policy.nodes.items()})
+            self.leadership.use_servers({name: node.address for name, node in self.nodes.items()})
             async with asyncio.TaskGroup() as group:
                 background = [*self._polling.begin(group), *self._target_probes.begin(group)]
                 background += self.read_routing.begin(group, self._readers)
@@ -336,6 +340,7 @@ class Supervisor:
         if not self.leadership.accept():
             return
         newest = self.machine if shared is None else newer_machine(shared, self.machine)
+        newest = self._before_yielding or newest
         self._journaled.lead(take_over_machine(newest, self.machine, clock.monotonic()))
         self._choose_policy(self.machine.view)
         self._journaled.wake_at = clock.monotonic()
@@ -489,6 +494,9 @@ class Supervisor:
             self.leadership.looked(report, blind=blind)
 
     def _on_poll(self, reports: Mapping[NodeName, NodeReport]) -> None:
+        if self.policy.mode is not Mode.OBSERVE and self.leadership.must_yield(reports.values()):
+            self._before_yielding = self.machine
+            self._queue.put_nowait(LeadershipLost(None))
         our_fault = all(report.our_fault for report in reports.values())
         view = ClusterView(
             reports,

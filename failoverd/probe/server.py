@@ -38,20 +38,22 @@ from failoverd.probe.activity import ActivityProbe
 from failoverd.probe.catalogs import CatalogProbe, find_lock_wait
 from failoverd.probe.commit_wait import sees_commit_wait
 from failoverd.probe.last_login import LastLogin
+from failoverd.probe.other_daemons import ACTING_DAEMON
 from failoverd.probe.subscriptions import parse_subscriptions
 from failoverd.transport.budget import MOST_UNANSWERED, Purpose
 from failoverd.transport.error_outcomes import CANNOT_CONNECT_NOW
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
 from failoverd.transport.write_check import WriteCheck
 
-COLLATIONS = """
+FIRST_LOOK = f"""
 select string_agg(collname || ' ' || pg_collation_actual_version(oid), ', ' order by collname)
-       as versions
+       as versions,
+       ({ACTING_DAEMON}) as other_daemon
   from pg_collation where collname in ('en_US.utf8', 'en-x-icu')
-"""
-"""A query for the versions of one libc and one ICU collation.
+"""  # noqa: S608 - only a constant is inserted
+"""A query for a new session: two collation versions, and the address of another acting daemon.
 
-Each stands in for its whole library. The versions do not change while a server runs. Source:
+Each collation stands in for its whole library, whose version is fixed while a server runs. Source:
 PostgreSQL documentation, "ALTER COLLATION", Notes.
 """
 
@@ -276,7 +278,7 @@ class SqlProbe:
         self._failed_rounds = 0
         """In how many rounds in a row the persistent session has not returned the status."""
         self._write_check: WriteCheck | None = None
-        self._collations = ""
+        self._collations = self._other_daemon = ""
         self._settings_loaded = ""
         self._pending_restart: tuple[str, ...] = ()
         self._slot_settings: SlotSettings | None = None
@@ -549,6 +551,7 @@ class SqlProbe:
             session_since=self._held_since,
             may_skip_wait=is_synchronous and not was_seen_waiting,
             collations=self._collations,
+            other_daemon=self._other_daemon,
             pending_restart=self._pending_restart,
             slot_settings=self._slot_settings,
         )
@@ -607,8 +610,9 @@ class SqlProbe:
             await session.close()
             return look, None
         self._hold(session, server.seen_at)
-        collations = await session.row(COLLATIONS, timeout_s=timeout_s)
-        self._collations = collations.row.get("versions") or ""
+        first_look = await session.row(FIRST_LOOK, timeout_s=timeout_s)
+        self._collations = first_look.row.get("versions") or ""
+        self._other_daemon = first_look.row.get("other_daemon") or ""
         await find_lock_wait(session, timeout_s)
         return look, self._with_session(server)
 

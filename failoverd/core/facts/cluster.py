@@ -304,6 +304,8 @@ class ServerFacts:
     upstream_port: int = 5432
     collations: str = stored("", added=True)
     """The versions of the collation libraries. Empty if they are unknown or none are used."""
+    other_daemon: str = stored("", added=True)
+    """The address of another daemon that was acting when the monitoring session was opened."""
     settings_loaded: str = stored("", added=True)
     """A stamp that changes with each reload of the configuration, and `effective_wal_level`."""
     pending_restart: tuple[str, ...] = stored((), added=True)

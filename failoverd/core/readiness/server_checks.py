@@ -369,8 +369,8 @@ def other_failoverd(survey: Survey, node: NodeName, server: ServerReadiness) -> 
     if survey.policy.mode == "observe":
         return passes(f"another failoverd monitors this node from {where}")
     return fails(
-        f"another failoverd monitors this node from {where}: each daemon would stop the primary"
-        " that the other one promoted",
+        f"another failoverd monitors this node from {where}, and without etcd the two share no"
+        " journal",
         here("stop one of the two daemons, or set its failover.mode to observe"),
     )
 

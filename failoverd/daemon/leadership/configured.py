@@ -12,6 +12,7 @@ from failoverd.daemon.leadership.etcd_election import DaemonIdentity, EtcdLeader
 from failoverd.daemon.leadership.etcd_lease import EtcdLease
 from failoverd.daemon.leadership.etcd_records import read_leader, read_peer_report
 from failoverd.daemon.leadership.interface import Leadership
+from failoverd.daemon.leadership.precedence import Precedence
 from failoverd.journal.errors import JournalFailed
 from failoverd.journal.store import Journal
 from failoverd.transport.etcd import EtcdClient, EtcdFailed
@@ -31,7 +32,7 @@ class LeadershipSetup:
         """Create a cluster's Leadership. Raises JournalFailed if stored terms are unreadable."""
         section = self._settings.leadership
         if section.kind == "none":
-            return Leadership(self._journal, cluster)
+            return Precedence(self._journal, cluster)
         if self._lease is None:
             self._lease = EtcdLease(_client(section), section.ttl)
         identity = _identity(self._settings)

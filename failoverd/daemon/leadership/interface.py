@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import DaemonReport, NodeReport
+from failoverd.core.facts.values import NodeName
 from failoverd.core.leadership import LeadershipStatus, Term, owner
 from failoverd.core.state.machine import Machine
 from failoverd.daemon.leadership.etcd_records import TermRecord
@@ -13,6 +14,7 @@ from failoverd.daemon.leadership.terms import Terms
 from failoverd.journal.records import Record
 from failoverd.journal.store import Journal
 from failoverd.observability.documents import LeadershipSummary
+from failoverd.transport.postgres import SqlAddress
 
 
 class NotLeading(Exception):  # noqa: N818  # The name states what happened.
@@ -58,7 +60,7 @@ _ALONE = LeadershipStatus("none", leads=True)
 class Leadership:
     """The leadership of a daemon that runs alone, and therefore may always act.
 
-    EtcdLeadership is the variant for several daemons.
+    EtcdLeadership is the variant for several daemons, and Precedence makes sure that one is alone.
 
     A store other than etcd would have to offer a lease that its holder can lose, a number that
     grows with each holder, and a write that succeeds only for the holder and only if the value is
@@ -104,6 +106,13 @@ class Leadership:
 
     def use_nodes(self, hosts: Mapping[str, str]) -> None:
         """Set the nodes of this daemon's configuration, with the host of each."""
+
+    def use_servers(self, addresses: Mapping[NodeName, SqlAddress]) -> None:
+        """Set how this daemon logs in to each node."""
+
+    def must_yield(self, reports: Collection[NodeReport]) -> bool:  # noqa: ARG002
+        """Return whether these probes have just shown that another daemon came first."""
+        return False
 
     def looked(self, primary: NodeReport, *, blind: bool) -> None:
         """Share the result of probing the primary with the other daemons.

@@ -27,6 +27,9 @@ def test_resumed_daemon_follows_failover_finished_by_another_daemon(lab, step):
         lab, prepare=with_pg3, synchronous=False, rate=50, nodes=nodes, dead_man=False
     )
     pg3 = lab.servers[2]
+    for server in lab.servers:  # The other daemon must not see this one, or it would only observe.
+        server.sql("alter system set track_activities = off")
+        server.reload()
     elsewhere = another(lab, 2)  # a second daemon on the same host would exit
     elsewhere.write_config(lab.servers, detection=ONLY_ON_REQUEST, nodes=nodes, dead_man=False)
     other = elsewhere.start_daemon()

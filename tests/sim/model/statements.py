@@ -309,7 +309,7 @@ STATEMENTS: dict[str, Simulate] = {
     status_query.STATUS: _status,
     status_query.CATALOGS: _read_catalogs,
     status_query.LOCK_WAIT: _lock_wait,
-    server_probe.COLLATIONS: lambda q: None,
+    server_probe.FIRST_LOOK: lambda q: None,
     last_login.IS_LOGGED: lambda q: None,
     write_check.WRITE_ACTIVITY: lambda q: {"transactions": len(q.server.wal), "may_fail": False},
     write_check.WRITE_CHECK: _write_check,
