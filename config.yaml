@@ -77,7 +77,7 @@ clusters:
       on_clean_stop: failover           # failover | wait
       on_half_hung: wait                # wait | failover
       on_unwritable: wait               # wait | failover
-      on_split_brain: alert             # alert | fence (stop a former primary that accepts writes)
+      on_split_brain: fence             # fence (stop a former primary that accepts writes) | alert
     fencing:
       require: proof
       # ladder: [stop, {dead_man: {}}]  # tried in order until one succeeds (docs/fencing.md)

@@ -235,8 +235,8 @@ class Failover(Section):
     """Whether to `failover` or `wait` if new connections hang but open sessions work."""
     on_unwritable: Annotated[Choice, Field(strict=False)] = Choice.WAIT
     """Whether to `failover` or `wait` if the primary serves reads but cannot commit writes."""
-    on_split_brain: Annotated[OnSplitBrain, Field(strict=False)] = OnSplitBrain.ALERT
-    """Whether to `alert` or `fence` if a former primary accepts writes beside its successor.
+    on_split_brain: Annotated[OnSplitBrain, Field(strict=False)] = OnSplitBrain.FENCE
+    """Whether to `fence` or only `alert` if a former primary accepts writes beside its successor.
 
     A node that was fenced before, or restored, is stopped with either setting.
     """
@@ -444,7 +444,7 @@ class Node(Section):
     priority: Priority = 100
     """Tiebreaker between equally current standbys, where the higher value wins.
 
-    `never` excludes the node from promotion.
+    `never` or 0 excludes the node from promotion.
     """
     transport: Literal["ssh", "local"] | None = None
     """Overrides the cluster's `transport` for this node."""

@@ -199,6 +199,7 @@ def test_configuration_schema_is_compatible(still_there):
     current["$defs"]["Cluster"]["properties"]["logical_slots"]["default"] = "report"
     for section, key, earlier in (
         ("detection", "fresh_interval", "1s"),
+        ("failover", "on_split_brain", "alert"),
         ("fencing", "ladder", ["stop"]),
         ("replication", "user", ""),
         ("replication", "sslmode", "prefer"),

@@ -7,6 +7,7 @@ import json
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster
+from tests.lab.harness.clusters.with_rejoin import planned
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
@@ -71,7 +72,7 @@ def read_report(lab):
 
 
 def test_returning_isolated_primary_raises_alert_and_diverged_commits_are_counted(lab):
-    cluster = isolate_pg1_and_promote_pg2(lab)
+    cluster = isolate_pg1_and_promote_pg2(lab, failover={"on_split_brain": "alert"})
     commits(cluster.pg1, LOST)
     cluster.wait_until(
         lambda: cluster.status()["nodes"]["pg1"]["up"] is False, 10, "pg1 is unreachable"
@@ -126,7 +127,7 @@ def test_returning_isolated_primary_raises_alert_and_diverged_commits_are_counte
 @pytest.mark.campaign
 def test_fence_policy_stops_superseded_primary_and_counts_its_commits(lab):
     """Rule 9: pg1 may be fenced because the journal records it as superseded."""
-    cluster = isolate_pg1_and_promote_pg2(lab, failover={"on_split_brain": "fence"})
+    cluster = isolate_pg1_and_promote_pg2(lab)
     commits(cluster.pg1, LOST)
     only_there = commits_beyond_the_fork(cluster)
     lab.heal()
@@ -163,3 +164,19 @@ def test_old_primary_started_without_guard_is_fenced_again(lab):
     cluster.wait_until(lambda: cluster.status()["state"] == "watching", 20, "pg2 is watched")
     assert cluster.status()["primary"] == "pg2"
     assert cluster.status()["nodes"]["pg1"]["job"] == "quarantined"
+
+
+@pytest.mark.campaign
+def test_standby_that_is_promoted_beside_an_asynchronous_primary_is_stopped_with_its_data(lab):
+    cluster = planned(lab, rate=20)
+    lab.allow_two_primaries("the standby is promoted by hand")
+    cluster.pg2.sql("select pg_promote()")
+
+    def is_stopped():
+        cluster.pg1.sql("create table if not exists beside (); insert into beside default values")
+        return cluster.pg2.postmaster is None
+
+    cluster.wait_until(is_stopped, 20, "pg2 is stopped")
+    cluster.wait_until(lambda: cluster.status()["repair_steps"], 30, "pg2 awaits a command")
+    assert cluster.status()["nodes"]["pg2"]["job"] == "quarantined"
+    assert not cluster.pg1.in_recovery

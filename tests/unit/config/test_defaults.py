@@ -22,7 +22,8 @@ NODES = "clusters:\n  main:\n    nodes: {pg1: {host: a}, pg2: {host: b}}\n"
 UNMANAGED = "synchronous: unmanaged"
 EARLIER = (
     "detection: {fresh_interval: 1s}",
-    "failover: {max_commit_stall: null, cooldown_mode: strict, restart_without_standbys: false}",
+    "failover: {max_commit_stall: null, cooldown_mode: strict, restart_without_standbys: false,"
+    " on_split_brain: alert}",
     "fencing: {ladder: [stop]}",
     "logical_slots: report",
     "rebuild: {automatic: false}",
