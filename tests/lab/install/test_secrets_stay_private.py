@@ -107,7 +107,8 @@ def test_certificate_that_is_renewed_while_ssh_is_down_interrupts_nothing(lab):
         server.sql("select pg_reload_conf()")
     since = primary.sql("select now()")
     monitor.systemctl("restart", "failoverd-keeper", "failoverd")
-    cluster.servers[1].sql("select pg_terminate_backend(pid) from pg_stat_wal_receiver")
+    standby = cluster.servers[1]
+    standby.run(["sh", "-c", f"kill {standby.sql('select pid from pg_stat_wal_receiver')}"])
     roles = f"""select count(distinct usename) from pg_stat_activity where state is not null
         and usename not in ('application', 'postgres') and backend_start > '{since}'"""
     primary.wait_for_sql(roles, "3", 60)
