@@ -95,4 +95,4 @@ async def test_comparison_of_a_sample_says_how_much_it_saw(primary):
     create = """create collation c{0} from "C"; create domain d{0} text collate c{0};"""
     postgres.sql(primary, f"begin; {''.join(map(create.format, range(210)))} commit")
     gaps = (await comparison_of(primary, primary)).not_compared
-    assert "12 collations and files (on pg1 and pg2, 202 of 214 were examined)" in gaps
+    assert "13 collations and files (on pg1 and pg2, 203 of 216 were examined)" in gaps

@@ -12,6 +12,7 @@ from failoverd.core.facts.values import Epoch, NodeName
 from failoverd.core.state.effects import ReadSettings, Thaw
 from failoverd.core.state.results import Thawed
 from failoverd.demo import postgres
+from failoverd.effects.conninfo import PASSFILE
 from failoverd.effects.freeze import read_settings, thaw
 from failoverd.text import sql_literal
 from tests.cluster.harness import servers
@@ -360,7 +361,8 @@ async def test_thaw_restores_a_password_with_arbitrary_bytes(primary, standby, e
     assert (await host_client(standby).act("freeze")).done
     thawed = await thaw(Thaw(PG2, epoch, read.saved), context)
     assert isinstance(thawed, Thawed), thawed
-    assert b"primary_conninfo = 'password=" + password + b"'\n" in conf.read_bytes()
+    assert f"primary_conninfo = 'passfile={PASSFILE}'\n" in conf.read_text()
+    assert (standby.data_dir / PASSFILE).read_bytes() == b"*:*:*:*:" + password + b"\n"
 
 
 async def test_standby_whose_signal_file_was_removed_can_be_promoted_after_a_freeze(standby):
