@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
 def probe_count(lab):
     if lab.monitor.fetch("/metrics")[0] != 200:
         return 0
-    count = lab.monitor.metric("failoverd_probe_duration_seconds_count", node="pg1", kind="fresh")
+    count = lab.monitor.metric("failoverd_probe_duration_seconds_count", node="pg1", kind="held")
     return count or 0
 
 

@@ -11,17 +11,17 @@ from tests.lab.harness.clusters.quick import RATE, QuickCluster
 pytestmark = pytest.mark.lab
 
 
-def probe_count(lab, node):
-    count = lab.monitor.metric("failoverd_probe_duration_seconds_count", node=node, kind="fresh")
+def probe_count(lab, node, kind="held"):
+    count = lab.monitor.metric("failoverd_probe_duration_seconds_count", node=node, kind=kind)
     return count or 0
 
 
 def test_hung_standby_does_not_delay_probes_of_primary(lab):
     cluster = QuickCluster.build(lab, synchronous=False)
-    before = probe_count(lab, "pg1"), probe_count(lab, "pg2")
+    before = probe_count(lab, "pg1"), probe_count(lab, "pg2", "fresh")
     cluster.pg2.sigstop_all()
     cluster.wait_until(
-        lambda: probe_count(lab, "pg2") >= before[1] + 4,
+        lambda: probe_count(lab, "pg2", "fresh") >= before[1] + 4,
         30,
         "four probes of pg2 have failed",
     )

@@ -21,9 +21,7 @@ def wait_for_probes(lab, cluster, *, times):
     """Wait until pg1 has been probed `times` more times."""
 
     def probe_count():
-        return lab.monitor.metric(
-            "failoverd_probe_duration_seconds_count", node="pg1", kind="fresh"
-        )
+        return lab.monitor.metric("failoverd_probe_duration_seconds_count", node="pg1", kind="held")
 
     before = probe_count()
     cluster.wait_until(
