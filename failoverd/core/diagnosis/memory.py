@@ -18,6 +18,7 @@ from failoverd.core.facts.cluster import (
     ServerFacts,
     Slot,
 )
+from failoverd.core.facts.logical_slots import Wait
 from failoverd.core.facts.losses import Loss
 from failoverd.core.facts.maintenance import Maintenance
 from failoverd.core.facts.reserved_names import slot_name
@@ -254,6 +255,8 @@ class Memory:
 
     Beyond that position, no consumer has received WAL that the standby lacks.
     """
+    awaited_slots: Mapping[str, Wait] = stored(factory=dict[str, Wait], added=True)
+    """The names that are in the primary's `synchronized_standby_slots`, or must return there."""
     required: tuple[tuple[str, int], ...] = ()
     """The primary's values of settings, such as `max_connections`, that limit a standby.
 
@@ -411,6 +414,11 @@ class Memory:
     def slot_of(self, node: NodeName) -> str:
         """Return the name of the physical slot that a standby uses or would get."""
         return self.custom_slots.get(node, slot_name(node))
+
+    @property
+    def operators_awaited_slots(self) -> set[str]:
+        """Return the names that an operator has added to `synchronized_standby_slots`."""
+        return {name for name, wait in self.awaited_slots.items() if wait is not Wait.FOR_NODE}
 
     def holds_back_consumers(self, node: NodeName, position: Lsn | None) -> bool:
         """Return whether no failover slot's consumer can be ahead of a standby at this position."""

@@ -54,6 +54,16 @@ class Obstacle(enum.Enum):
     AHEAD = "its consumer may have received WAL that the new primary lacks"
 
 
+class Wait(enum.StrEnum):
+    """Why `synchronized_standby_slots` names a slot."""
+
+    FOR_NODE = "for_node"
+    """failoverd has added the name, so it must go even if the node leaves the configuration."""
+    BY_OPERATOR = "by_operator"
+    OWED = "owed"
+    """An operator has added the name, and the primary is to get it once it has that slot."""
+
+
 def logical(slots: Iterable[Slot]) -> list[Slot]:
     """Return the permanent logical slots."""
     return [slot for slot in slots if slot.logical and not slot.temporary]

@@ -19,6 +19,7 @@ from failoverd.core.diagnosis.standby_history import forks_after_promotion
 from failoverd.core.diagnosis.streaming import streams_on
 from failoverd.core.facts.cluster import Slot
 from failoverd.core.facts.evidence import ProofKind, WalLoss
+from failoverd.core.facts.logical_slots import Wait
 from failoverd.core.facts.maintenance import shutdown_maintenance
 from failoverd.core.facts.reserved_names import slot_name
 from failoverd.core.facts.unreplicated import UnreplicatedKind
@@ -86,6 +87,7 @@ def after_promotion(
         primary_boot_id="",
         slots=(),
         slots_wait_for={},
+        awaited_slots=_inherited_waits(machine.memory),
         slots_owed=(*slots_to_inherit(machine.memory), *_slot_for_old_primary(machine)),
         keep_from=machine.memory.keep_from
         and kept_across(machine, state.confirmed.switch_point or machine.requested_position),
@@ -107,6 +109,10 @@ def after_promotion(
         failovers=(*recent, now.wall) if trigger == "automatic" and not is_adopted else recent,
         stall_failover_at=now.wall if _is_for_stall(machine) else machine.stall_failover_at,
     )
+
+
+def _inherited_waits(memory: Memory) -> dict[str, Wait]:
+    return {**memory.awaited_slots, **dict.fromkeys(memory.operators_awaited_slots, Wait.OWED)}
 
 
 def _is_synchronous(machine: Machine) -> bool:
@@ -253,6 +259,7 @@ def with_primary(machine: Machine, name: NodeName, timeline: Timeline, since: In
         flushed={},
         primary_boot_id="",
         slots_wait_for={},
+        awaited_slots=_inherited_waits(previous),
     )
     others = {*machine.writers, machine.memory.primary} - {name, None}
     superseded = {n: _superseded_job(machine, n) for n in others if n is not None}

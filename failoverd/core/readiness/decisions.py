@@ -98,7 +98,7 @@ AWAITS_UNUSED_SLOT = hazard(
 )
 REPLACED_SLOT_LIST = caution(
     "logical_slots",
-    "The setting names an unused slot, but with `logical_slots: keep`, failoverd replaces it.",
+    "The setting names an unused slot, but with `logical_slots: keep`, failoverd omits it.",
 )
 OTHER_NAME = caution(
     "primary_conninfo", "A standby without its node's name is still recognized by its address."

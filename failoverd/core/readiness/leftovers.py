@@ -18,7 +18,7 @@ from failoverd.core.failover.sync_setting import is_in_own_format
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.fixes import Fix, alter_system, here
 from failoverd.core.readiness.maintained_setting import MaintainedSetting, SettingKind
-from failoverd.text import listed, shell_word, they
+from failoverd.text import listed, shell_word, sql_literal, they
 
 _ON_SERVERS = (SettingKind.SYNCHRONOUS, SettingKind.LOGICAL_SLOTS)
 
@@ -48,7 +48,7 @@ def leftover_of(
             return _server_leftover(setting, _SYNCHRONOUS, view, memory, policy)
         case SettingKind.LOGICAL_SLOTS:
             # Every cluster has this setting by default, but it acts only on failover slots.
-            leftover = _server_leftover(setting, _AWAITED_SLOTS, view, memory, policy)
+            leftover = _server_leftover(setting, _awaited_slots(memory), view, memory, policy)
             has_slots = any(slot.failover for slot in memory.slots)
             return leftover if leftover and (leftover.is_known or has_slots) else None
         case SettingKind.KEEPER:
@@ -76,6 +76,8 @@ class _Parameter:
     harm: str
     cost: str
     """What clearing it gives up."""
+    cleared: Callable[[ServerFacts], str] = lambda _: ""
+    """Return the value that is left without failoverd's part."""
 
 
 _SYNCHRONOUS = _Parameter(
@@ -85,14 +87,23 @@ _SYNCHRONOUS = _Parameter(
     "commits hang once a node that it names is lost",
     "commits become asynchronous",
 )
-_AWAITED_SLOTS = _Parameter(
-    "synchronized_standby_slots",
-    "logical_slots: keep",
-    # A hold ends when the unsafe slots are dropped, which does not need the setting.
-    lambda server: bool(server.slot_settings and set(server.slot_settings.awaited) - {HOLD_SLOT}),
-    "logical replication stops once a node that it names is lost",
-    "a failover that loses WAL can then make consumers skip changes",
-)
+
+
+def _awaited_slots(memory: Memory) -> _Parameter:
+    operators = memory.operators_awaited_slots
+
+    def names(server: ServerFacts) -> set[str]:
+        # A hold ends when the unsafe slots are dropped, which does not need the setting.
+        return set(server.slot_settings.awaited if server.slot_settings else ()) - {HOLD_SLOT}
+
+    return _Parameter(
+        "synchronized_standby_slots",
+        "logical_slots: keep",
+        lambda server: bool(names(server) - operators),
+        "logical replication stops once a node that it names is lost",
+        "a failover that loses WAL can then make consumers skip changes",
+        lambda server: ", ".join(sorted(names(server) & operators)),
+    )
 
 
 def _server_leftover(
@@ -103,12 +114,17 @@ def _server_leftover(
     policy: Policy,
 ) -> Leftover | None:
     servers = {node: view.server(node) for node in sorted(policy.nodes)}
-    if nodes := [node for node, server in servers.items() if server and parameter.is_set(server)]:
+    if nodes := {n: server for n, server in servers.items() if server and parameter.is_set(server)}:
         sentence = (
             f"without `{parameter.setting}`, nobody maintains {parameter.name} on {listed(nodes)},"
             f" so {parameter.harm}"
         )
-        fixes = (alter_system(node, parameter.name, "''", parameter.cost) for node in nodes)
+        fixes = (
+            alter_system(
+                node, parameter.name, sql_literal(parameter.cleared(server)), parameter.cost
+            )
+            for node, server in nodes.items()
+        )
         return Leftover(setting, sentence, tuple(fixes))
     if silent := [node for node, server in servers.items() if server is None]:
         sentence = (

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from failoverd.core.diagnosis.consumer_slots import consumer_slots, slots_to_inherit
 from failoverd.core.diagnosis.standby_condition import (
     RESUME_REPLAY,
     Condition,
@@ -346,7 +347,7 @@ def _unused_slots(survey: Survey, node: NodeName, readiness: ServerReadiness) ->
 
 
 def logical_slots(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """`synchronized_standby_slots` names only slots that other nodes use."""
+    """`synchronized_standby_slots` names only slots that exist, or that other nodes use."""
     # Source: PostgreSQL documentation, "synchronized_standby_slots".
     setting = server.settings.get("synchronized_standby_slots", "")
     named = {name.strip() for name in setting.split(",")} - {""}
@@ -357,14 +358,18 @@ def logical_slots(survey: Survey, node: NodeName, server: ServerReadiness) -> Ch
     for other in others:
         facts = survey.view.server(other)
         used |= set() if facts is None else {facts.primary_slot_name}
+    # A new primary inherits the slots of backup servers and other consumers.
+    memory = survey.memory
+    inherited = consumer_slots(slots_to_inherit(memory), memory, survey.policy.nodes)
+    used |= named & {slot.name for slot in inherited}
     if named <= used:
-        return passes("synchronized_standby_slots names only slots of other nodes")
+        return passes("synchronized_standby_slots names only slots that are in use")
     unused = " and ".join(sorted(named - used))
     is_replaced = survey.policy.keeps_slots
     concern = decisions.REPLACED_SLOT_LIST if is_replaced else decisions.AWAITS_UNUSED_SLOT
     return warns(
         concern,
-        f"synchronized_standby_slots names {unused}, which no other node uses: if this node became"
+        f"synchronized_standby_slots names {unused}, which nothing uses: if this node became"
         " the primary, logical replication would wait forever",
         alter_system(
             node, "synchronized_standby_slots", sql_literal(", ".join(sorted(used - {""})))

@@ -2,7 +2,8 @@
 
 `synchronized_standby_slots` waits for all the slots that it names, so one dead standby stops every
 consumer. It therefore names only the standbys that keep up. Before a name is removed,
-the journal records that consumers no longer wait for that standby.
+the journal records that consumers no longer wait for that standby. An operator's own names stay,
+and pass to each new primary. They are left out only while that server lacks their slots.
 
 Only candidates that stream from the primary are set up. PostgreSQL cannot synchronize slots from a
 standby, and the feedback of a standby that is never promoted would hold back VACUUM for nothing.
@@ -18,7 +19,8 @@ from dataclasses import replace
 from failoverd.core.diagnosis.streaming import streams_directly, streams_on
 from failoverd.core.facts.backoff import Backoff
 from failoverd.core.facts.cluster import ServerFacts
-from failoverd.core.facts.logical_slots import HOLD_SLOT, LOST, SYNCHRONIZES_SINCE, is_set_up
+from failoverd.core.facts.logical_slots import HOLD_SLOT, LOST, SYNCHRONIZES_SINCE, Wait, is_set_up
+from failoverd.core.facts.reserved_names import slot_name
 from failoverd.core.facts.values import NodeName, Now, is_due
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.receiver_progress import note_progress
@@ -37,6 +39,7 @@ BACKOFF = Backoff(first_s=2.0, longest_s=60.0)
 
 def update_logical_slots(machine: Machine, now: Now, policy: Policy) -> Machine:
     """Request the changes that the latest poll calls for, and record whom consumers wait for."""
+    machine = _track_awaited_slots(machine, policy)
     memory = machine.memory
     has_work = memory.slots_wait_for or machine.unsafe_slots or machine.slot_changes
     has_leftover = any(_has_leftover(machine, node, policy) for node in policy.nodes)
@@ -65,13 +68,60 @@ def has_failover_slots(machine: Machine) -> bool:
     return any(slot.failover for slot in machine.memory.slots)
 
 
+def _track_awaited_slots(machine: Machine, policy: Policy) -> Machine:
+    """Tell an operator's names in the primary's setting from those that failoverd has added."""
+    memory, primary = machine.memory, machine.view.server(machine.memory.primary)
+    if not policy.keeps_slots or primary is None or primary.in_recovery:
+        return machine
+    settings, known = primary.slot_settings, memory.awaited_slots
+    if settings is None or not (settings.awaited or known):
+        return machine
+    # A change that is under way may still remove a name which this poll shows.
+    change, staying = machine.slot_changes.get(machine.primary_report.name), _usable_slots(primary)
+    if change is not None and change.request.awaited is not None:
+        staying &= set(change.request.awaited)
+    waits = {name: wait for name, wait in known.items() if wait is Wait.OWED}
+    for name in set(settings.awaited) - {HOLD_SLOT}:
+        if _is_of_node(name, machine, policy):
+            waits[name] = Wait.FOR_NODE
+        else:
+            waits[name] = Wait.BY_OPERATOR if name in staying else Wait.OWED
+    if waits == known:
+        return machine
+    return replace(machine, memory=replace(memory, awaited_slots=waits))
+
+
+def _is_of_node(name: str, machine: Machine, policy: Policy) -> bool:
+    memory = machine.memory
+    is_configured = any(name in (slot_name(node), memory.slot_of(node)) for node in policy.nodes)
+    return is_configured or memory.awaited_slots.get(name) is Wait.FOR_NODE
+
+
+def _usable_slots(server: ServerFacts) -> set[str]:
+    return {slot.name for slot in server.slots if not slot.logical and slot.wal_status != LOST}
+
+
+def _names_to_keep(machine: Machine, server: ServerFacts, policy: Policy) -> tuple[str, ...]:
+    """Return the operator's names for a server's setting, as far as it has their slots.
+
+    Consumers would wait for ever for a missing slot, and early releases of PostgreSQL 17 reject it.
+    """
+    names = set(() if server.slot_settings is None else server.slot_settings.awaited)
+    if not server.in_recovery:
+        names |= machine.memory.operators_awaited_slots
+    names = (names & _usable_slots(server)) - {HOLD_SLOT}
+    return tuple(sorted(name for name in names if not _is_of_node(name, machine, policy)))
+
+
 def _has_leftover(machine: Machine, node: NodeName, policy: Policy) -> bool:
     """Return whether `synchronized_standby_slots` is left from a promotion or a former role."""
     server = machine.view.server(node) if policy.keeps_slots else None
     settings = None if server is None else server.slot_settings
+    if server is None or settings is None or not settings.awaited:
+        return False
     if node == machine.memory.primary:
-        return settings is not None and HOLD_SLOT in settings.awaited
-    is_left = settings is not None and settings.synchronizes and bool(settings.awaited)
+        return HOLD_SLOT in settings.awaited
+    is_left = settings.synchronizes and settings.awaited != _names_to_keep(machine, server, policy)
     return is_left and node not in machine.jobs and streams_on(server, machine.memory)
 
 
@@ -127,15 +177,15 @@ def _wanted_change(
         may_drop = server is primary or machine.memory.version < SYNCHRONIZES_SINCE
         return replace(nothing, drop=machine.unsafe_slots[node]) if may_drop else None
     settings = server.slot_settings
-    # A standby names no slot, because early releases of PostgreSQL 17 reject one that it lacks.
-    reset = replace(nothing, awaited=()) if _has_leftover(machine, node, policy) else None
+    kept = _names_to_keep(machine, server, policy)
+    reset = replace(nothing, awaited=kept) if _has_leftover(machine, node, policy) else None
     if settings is None or not (policy.keeps_slots and has_failover_slots(machine)):
         return reset
     followers = {n: machine.memory.slot_of(n) for n in _followers(machine, policy)}
     existing = {slot.name for slot in primary.slots if not slot.logical}
     if server is primary:
         missing = tuple(sorted(set(followers.values()) - existing))
-        awaited = tuple(sorted(_slots_to_await(machine, primary, policy)))
+        awaited = tuple(sorted((*kept, *_slots_to_await(machine, primary, policy))))
         if not settings.synchronizes or awaited != settings.awaited or missing:
             return replace(nothing, awaited=awaited, create=missing)
         consumed = {slot.name for slot in primary.slots if slot.failover and slot.active}
@@ -145,7 +195,7 @@ def _wanted_change(
     if followers.get(node) not in existing or is_set_up(server):
         return reset
     is_connected = settings.has_dbname and server.primary_slot_name
-    return replace(nothing, awaited=(), stream_from="" if is_connected else followers[node])
+    return replace(nothing, awaited=kept, stream_from="" if is_connected else followers[node])
 
 
 def _followers(machine: Machine, policy: Policy) -> Iterator[NodeName]:

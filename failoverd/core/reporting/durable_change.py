@@ -49,6 +49,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "timeline": "the timeline",
     "version": "the server version",
     "slots_wait_for": "the standbys that failover slots wait for",
+    "awaited_slots": "the names in synchronized_standby_slots",
     "seen_healthy": "that the primary was healthy",
     "is_presumed": "whether the primary is only presumed",
     "highest_epoch": "the number of the latest failover that the database hosts know of",

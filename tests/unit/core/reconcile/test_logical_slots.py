@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import SlotSettings
+from failoverd.core.facts.cluster import Slot, SlotSettings
 from failoverd.core.facts.logical_slots import HOLD_SLOT
 from failoverd.core.failover.redirection import agent_check_answer
 from failoverd.core.policy import Mode, TargetPolicy
@@ -239,3 +239,56 @@ def test_standby_that_was_not_promoted_keeps_its_copy_and_loses_the_hold():
     daemon.sees(publisher("pg2"), follower(COPY, settings=HOLDING))
     assert (asked(daemon)[PG2].drop, asked(daemon)[PG2].awaited) == ((), ())
     assert daemon.machine.unsafe_slots == {}
+
+
+DR = Slot("dr", True, "reserved", 0)
+
+
+def with_slot(slot, node):
+    def extended(name, at):
+        report = node(name, at)
+        return replace(report, server=replace(report.server, slots=(*report.server.slots, slot)))
+
+    return extended
+
+
+def test_operators_name_stays_beside_the_standbys():
+    daemon = Publishing(KEEP).watches(with_slot(DR, publisher("dr")), follower(COPY))
+    assert asked(daemon)[PG1].awaited == ("dr", "pg2")
+    daemon.answered(MaintainSlots, DONE)
+    assert asked(daemon.watches(with_slot(DR, publisher("dr", "pg2")), follower(COPY))) == {}
+
+
+def test_name_that_an_operator_has_removed_does_not_return():
+    daemon = Publishing(KEEP).watches(with_slot(DR, publisher("dr", "pg2")), follower(COPY))
+    assert asked(daemon.watches(with_slot(DR, publisher("pg2")), follower(COPY))) == {}
+
+
+@pytest.mark.parametrize("slot", [replace(DR, name="other"), replace(DR, wal_status="lost")])
+def test_operators_name_is_omitted_only_while_its_slot_is_unusable(slot):
+    daemon = Publishing(KEEP).watches(with_slot(slot, publisher("dr", "pg2")), follower(COPY))
+    assert asked(daemon)[PG1].awaited == ("pg2",)
+    daemon.sees(with_slot(DR, publisher("dr", "pg2")), follower(COPY))
+    daemon.answered(MaintainSlots, DONE).watches(with_slot(DR, publisher("pg2")), follower(COPY))
+    assert asked(daemon)[PG1].awaited == ("dr", "pg2")
+
+
+def test_new_primary_gets_the_operators_name_once_it_has_the_slot():
+    daemon = Publishing(KEEP).watches(with_slot(DR, publisher("dr", "pg2")), follower(COPY))
+    daemon.crashes().fenced_at(None).froze({PG2: HERE}).answered(Salvage, NOTHING)
+    promoted = healthy(timeline=2, version=170005, slots=(CDC,), slot_settings=SET_UP)
+    assert asked(daemon.confirmed().restarted().watches(dead(), promoted)) == {}
+    assert asked(daemon.watches(dead(), with_slot(DR, promoted)))[PG2].awaited == ("dr",)
+
+
+def test_name_of_a_node_that_has_left_the_configuration_is_not_the_operators():
+    primary = publisher("pg2", "pg3", standbys=(PG2, PG3))
+    daemon = Publishing(OF_THREE).watches(primary, follower(COPY), follower(COPY))
+    daemon.policy = KEEP
+    daemon.watches(publisher("pg2", "pg3"), follower(COPY))
+    assert asked(daemon)[PG1].awaited == ("pg2",)
+
+
+def test_standby_keeps_the_operators_names_whose_slots_it_has():
+    standby = follower(COPY, DR, settings=replace(SET_UP, awaited=("absent", "dr", "pg1")))
+    assert asked(Publishing(KEEP).watches(publisher("pg2"), standby))[PG2].awaited == ("dr",)
