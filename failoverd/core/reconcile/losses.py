@@ -89,5 +89,9 @@ def _corrected(loss: Loss, event: Event) -> Loss:
             counted.node == loss.old_primary and (counted.commits or counted.is_final)
         ):
             return replace(loss, commits=Commits.LOST if counted.commits else Commits.KEPT)
+        case Replied(result=results.DivergenceMeasured(divergence=counted)) if (
+            counted.against == loss.new_primary and counted.commits
+        ):  # A standby has them, and the old primary may never return.
+            return replace(loss, commits=Commits.LOST)
         case _:
             return loss

@@ -236,14 +236,14 @@ def _may_skip_delay(machine: Machine, node: NodeName, policy: Policy) -> bool:
 
 
 def has_rows_to_keep(machine: Machine, node: NodeName) -> bool:
-    """Return whether only this old primary may have commits that a client saw succeed (rule 24k).
+    """Return whether this node may have lost commits that a client saw succeed (rule 24k).
 
     A rewind would keep their WAL, but no row that can be queried.
     """
     job = machine.jobs[node]
     if job.keeps_data is not None:
         return job.keeps_data  # A failed attempt has changed the evidence.
-    if job.job is Job.DIVERGED or job.was_shut_down:
+    if job.is_stranded or job.was_shut_down:
         return False
     divergence = machine.divergence_of(node, machine.memory.primary)
     if divergence is not None and divergence.commits:

@@ -72,14 +72,14 @@ def timeline_of(machine: Machine, node: NodeName) -> Timeline:
 
 
 def measure_divergence_effects(machine: Machine) -> Iterator[MeasureDivergence]:
-    """Yield the actions that measure the extra WAL on the losing node of a split brain.
+    """Yield the actions that measure the extra WAL on a stale primary or a diverged standby.
 
-    It is measured when the split brain is first seen, at growing intervals while the node keeps
+    It is measured when that node is first seen, at growing intervals while the node keeps
     writing, and once more when it has stopped.
     """
     if machine.in_procedure or not isinstance(machine.state, (Watching, Suspect, Blocked)):
         return
-    for node, against in sorted(stale_writers(machine).items()):
+    for node, against in sorted((_diverged_standbys(machine) | stale_writers(machine)).items()):
         report, other_timeline = machine.view.report(node), timeline_of(machine, against)
         facts, server = report.host.facts, report.server
         if facts is None or not report.host.look.ok:
@@ -101,6 +101,18 @@ def measure_divergence_effects(machine: Machine) -> Iterator[MeasureDivergence]:
         if previous.retry_at is None and (unmeasured or ended or is_outdated):
             own_timeline = timeline_of(machine, node)
             yield MeasureDivergence(node, against, own_timeline, other_timeline, previous.attempt)
+
+
+def _diverged_standbys(machine: Machine) -> dict[NodeName, NodeName]:
+    """Map each standby that a rejoin would rewind to the primary."""
+    primary = machine.memory.primary
+    if primary is None or primary not in machine.writers:
+        return {}
+    return {
+        node: primary
+        for node, job in machine.jobs.items()
+        if job.job is Job.DIVERGED and not job.is_stranded and node not in machine.memory.forked
+    }
 
 
 def may_write(facts: HostFacts) -> bool:

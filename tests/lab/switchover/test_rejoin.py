@@ -86,6 +86,18 @@ def test_standby_ahead_of_new_primary_is_reported_and_rewound(lab):
 
 
 @pytest.mark.campaign
+def test_standby_with_lost_commits_keeps_its_rows_in_an_automatic_rejoin(lab):
+    cluster = planned(lab, trio=True, failover={"salvage": False})
+    pg3 = ahead_of_the_new_primary(cluster)
+    table = pg3.sql("select pg_relation_filepath('never_seen')")
+    wait_until_all_stream(cluster, 240)
+    assert pg3.sql("select to_regclass('never_seen') is null") == "t"
+    (kept,) = (pg3.home / "15" / "main.failoverd").glob(f"old-*/{table}")
+    assert kept.stat().st_size
+    assert "pg3 has" in lab.monitor.failoverd("report").stdout
+
+
+@pytest.mark.campaign
 def test_rejoin_finishes_after_daemon_is_killed(lab):
     cluster = planned(lab, failover={"salvage": False})
     crash_with_unreplicated_commit(cluster)

@@ -18,6 +18,7 @@ from failoverd.core.facts.reserved_names import slot_name
 from failoverd.core.facts.sync_guarantee import Impostor, Relaxation
 from failoverd.core.facts.values import Epoch, Lsn, Timeline, WallTime
 from failoverd.core.policy import RejoinChoice, StepLimits
+from failoverd.core.reconcile.split_brain import measure_divergence_effects
 from failoverd.core.state.effects import (
     Confirm,
     Fence,
@@ -27,12 +28,18 @@ from failoverd.core.state.effects import (
     Rejoin,
     Salvage,
 )
-from failoverd.core.state.events import OperatorMaintains, OperatorRebuilds, OperatorRejoins
+from failoverd.core.state.events import (
+    OperatorMaintains,
+    OperatorRebuilds,
+    OperatorRejoins,
+    Replied,
+)
 from failoverd.core.state.jobs import TRIES, Job, LossToMeasure, NodeJob
 from failoverd.core.state.results import (
     NOT_COMPARED,
     ONLY_COPY,
     REJOIN_FAILED,
+    DivergenceMeasured,
     EffectFailed,
     PrimaryPrepared,
     Promoted,
@@ -357,6 +364,28 @@ def test_old_primary_is_copied_unless_its_commits_were_unacknowledged(job, measu
     daemon = with_commits(job, **measured)
     effect = next_rejoin(daemon)
     assert (effect.copied, effect.compares_data) == (is_copied, True)
+    assert next_rejoin(daemon.answered(Rejoin, BROKEN).restarted()).copied is is_copied
+
+
+@pytest.mark.parametrize(
+    ("measured", "is_copied"),
+    [
+        ({"commits": 2}, True),
+        ({"commits": 0}, False),
+        ({"commits": 0, "complete": False}, True),
+        (None, True),
+    ],
+)
+def test_diverged_standby_is_copied_unless_it_has_no_commit_of_its_own(measured, is_copied):
+    daemon, primary = watching(AUTO), healthy(timeline=2)
+    memory = replace(daemon.machine.memory, timeline=Timeline(2))
+    jobs = {PG2: NodeJob(Job.DIVERGED, Epoch(0))}
+    daemon.machine = replace(daemon.machine, jobs=jobs, memory=memory)
+    (count,) = measure_divergence_effects(daemon.sees(primary, cut_off()).machine)
+    result = measured and DivergenceMeasured(divergence(node=PG2, against=PG1, **measured), WORDS)
+    daemon.happens(Replied(count, result or FAILED, daemon.machine.visit)).sees(primary, cut_off())
+    (effect,) = daemon.sees(primary, cut_off(), after=700).asked(Rejoin)
+    assert effect.copied is is_copied
     assert next_rejoin(daemon.answered(Rejoin, BROKEN).restarted()).copied is is_copied
 
 
