@@ -146,6 +146,8 @@ async def _emptied_relations(attempt: Attempt) -> Inventory | None:
     request = {"mode": "emptied", "pages": " ".join(loss.unlogged_files), "address": ""}
     answer = await attempt.ask("readiness", NAMES_S + 5, seconds=f"{NAMES_S:.0f}", **request)
     inventory = parse_inventory(answer.fields)
+    if inventory is not None and not loss.unlogged_files:
+        inventory = inventory.doubted(loss.objects)
     return inventory and inventory.only(UNLOGGED)
 
 

@@ -194,7 +194,10 @@ def title(cluster: str, number: Number, records: TimedEntries) -> str:
     called = _TITLES.get(head["trigger"], "Incident")
     result = "blocked" if head["blocked"] else _RESULTS.get(head["outcome"], head["outcome"])
     if head["new_primary"] and has_loss(head):
-        result = "completed with data loss"
+        is_verified = left_behind(records).is_verified or has_loss(
+            {**head, "not_replicated": head.get("missing_data", "")}
+        )
+        result = f"completed with {'' if is_verified else 'possible '}data loss"
     elif head["new_primary"] and end_to_end.has_failed_duty(records):
         result = "completed with errors"
     if head["new_primary"] and are_writes_still_down(records):

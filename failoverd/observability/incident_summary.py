@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from failoverd.clock import iso_time
 from failoverd.core.diagnosis.diagnosis import SEEN_DEAD, Diagnosis
+from failoverd.core.facts.unreplicated import UnreplicatedKind
 from failoverd.core.facts.unreplicated_text import losses_text
 from failoverd.core.facts.values import NodeName, WallTime
 from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
@@ -194,6 +195,9 @@ def _takeover(records: TimedEntries) -> Takeover:
     counted = final_divergence(records, old) if new or is_split(records) else None
     given_up = latest(records) if is_split(records) else filter(None, [counted])
     commits = counted.commits if counted else None  # A lower bound if the loss is not verified.
+    objects = left_behind(records)
+    if missing_data(records):  # That says which table data it is.
+        objects = objects.without(UnreplicatedKind.TABLE_DATA)
     if loss and counted and commits and not loss.proven:
         # After a restore, the estimate covers only the history that was kept.
         loss = replace(loss, lost_bytes=max(loss.lost_bytes, counted.wal_bytes))
@@ -215,7 +219,7 @@ def _takeover(records: TimedEntries) -> Takeover:
         "bypasses": list(map(str, bypasses_of(records))),
         "keeper_bytes": keeper_bytes_of(records),
         "missing_data": missing_data(records),
-        "not_replicated": with_missing_data(losses_text(left_behind(records)), records),
+        "not_replicated": with_missing_data(losses_text(objects), records),
     }
 
 

@@ -15,7 +15,8 @@ the WAL recreates it. Source: PostgreSQL documentation, "Backing Up the Data Dir
     pg_stat_tmp, pg_internal.init               None, because statistics and caches are rebuilt.
 
 A standby that lacks some WAL may also lack what a slot's consumer has received, or what a
-subscription has confirmed to its publisher. Those are SLOT_AT_RISK and SUBSCRIPTION.
+subscription has confirmed to its publisher. Those are SLOT_AT_RISK and SUBSCRIPTION. A standby
+whose files are damaged lacks TABLE_DATA.
 """
 
 from __future__ import annotations
@@ -45,10 +46,14 @@ class UnreplicatedKind(enum.StrEnum):
     """The files of a stopped server, if they could not be searched for unlogged data."""
     BACKUP = "backup"
     """A backup server or an archive that still needs WAL which the standby does not retain."""
+    TABLE_DATA = "table_data"
+    """The pages of tables or indexes that a standby was found to lack. The name is the node's."""
 
     @property
     def check(self) -> str:
         """The check that warns of this kind. Accepting its warning also accepts the loss."""
+        if self is UnreplicatedKind.TABLE_DATA:
+            return ""  # No setting accepts this loss.
         if self in (UnreplicatedKind.LOGICAL_SLOT, UnreplicatedKind.SLOT_AT_RISK):
             return "slot_survival"
         return "wal_consumers" if self is UnreplicatedKind.BACKUP else "unreplicated_data"
@@ -60,6 +65,12 @@ UNLOGGED = frozenset({
     UnreplicatedKind.UNINSPECTED_DISK,
 })  # fmt: skip
 """The kinds that are unlogged data, or may be."""
+
+_UNVERIFIED = frozenset({
+    UnreplicatedKind.SLOT_AT_RISK, UnreplicatedKind.SUBSCRIPTION,
+    UnreplicatedKind.UNINSPECTED_DATABASE, UnreplicatedKind.UNINSPECTED_DISK,
+})  # fmt: skip
+"""The kinds that may have lost nothing."""
 
 UNREAD = ("unread",)
 """What a host reports instead of the unlogged files if it could not search for them."""
@@ -78,6 +89,8 @@ class Unreplicated:
     """The output plugin of a logical slot, or empty if that is not known."""
     two_phase: bool = stored(False, added=True)
     """Whether a logical slot decodes prepared transactions."""
+    may_be_empty: bool = stored(False, added=True)
+    """Whether an unlogged relation is listed only because nothing shows that it was empty."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +98,11 @@ class Inventory:
     objects: tuple[Unreplicated, ...] = ()
     unlisted_tables: int = 0
     """The number of unlogged tables that were left out of the list to keep the journal small."""
+
+    @property
+    def is_verified(self) -> bool:
+        """Whether any of these objects is known to lose something."""
+        return any(not (item.may_be_empty or item.kind in _UNVERIFIED) for item in self.objects)
 
     def of_kind(self, kind: UnreplicatedKind) -> tuple[Unreplicated, ...]:
         return tuple(item for item in self.objects if item.kind is kind)
@@ -107,6 +125,15 @@ class Inventory:
     def with_unlogged(self, newer: Inventory) -> Inventory:
         """Replace the unlogged data with that of a later inspection."""
         return newer.only(UNLOGGED).plus(i for i in self.objects if i.kind not in UNLOGGED)
+
+    def doubted(self, earlier: Inventory) -> Inventory:
+        """Mark the relations that `earlier` did not find to hold data, unless it names none."""
+        if earlier.of_kind(UnreplicatedKind.UNLOGGED_FILE):
+            return self
+        objects = (
+            i if i in earlier.objects else replace(i, may_be_empty=True) for i in self.objects
+        )
+        return replace(self, objects=tuple(objects))
 
     def with_files(self, files: tuple[str, ...] | None) -> Inventory:
         """Correct the unlogged data by the files of the stopped server, unless those are None.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from failoverd.core.facts.evidence import WalLoss
 from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
@@ -21,6 +22,7 @@ _NOUNS = {
     UnreplicatedKind.UNINSPECTED_DATABASE: "database",
     UnreplicatedKind.UNINSPECTED_DISK: "data directory",
     UnreplicatedKind.BACKUP: "backup",
+    UnreplicatedKind.TABLE_DATA: "node",
 }
 
 _EFFECTS = {
@@ -33,6 +35,7 @@ _EFFECTS = {
     UnreplicatedKind.UNINSPECTED_DATABASE: "the {} could not be inspected for unlogged tables",
     UnreplicatedKind.UNINSPECTED_DISK: "the data directory could not be searched for unlogged data",
     UnreplicatedKind.BACKUP: "a switchover or failover leaves a gap in a backup",
+    UnreplicatedKind.TABLE_DATA: "a failover to the {} loses table data",
 }
 
 _LOSSES = {
@@ -45,6 +48,7 @@ _LOSSES = {
     UnreplicatedKind.UNINSPECTED_DATABASE: "any unlogged tables in the uninspected {}",
     UnreplicatedKind.UNINSPECTED_DISK: "any unlogged data (the search for it failed)",
     UnreplicatedKind.BACKUP: "WAL that a backup still needs",
+    UnreplicatedKind.TABLE_DATA: "some table data",
 }
 
 LIST_UNLOGGED = "select oid::regclass from pg_class where relkind = 'r' and relpersistence = 'u'"
@@ -60,7 +64,13 @@ def effects_of(inventory: Inventory) -> list[str]:
 
 def losses_text(inventory: Inventory) -> str:
     """List what these objects lose in a promotion, or return "" if there are none."""
-    return listed((_LOSSES[kind].format(names) for kind, names in _by_kind(inventory)), "")
+    doubtful = tuple(item for item in inventory.objects if item.may_be_empty)
+    others = tuple(item for item in inventory.objects if not item.may_be_empty)
+    possible = replace(inventory, objects=doubtful)
+    is_counted = bool(possible.of_kind(UnreplicatedKind.UNLOGGED_TABLE))
+    known = Inventory(others, 0 if is_counted else inventory.unlisted_tables)
+    losses = [_LOSSES[kind].format(names) for kind, names in _by_kind(known)]
+    return listed([*losses, *(f"any contents of the {n}" for _, n in _by_kind(possible))], "")
 
 
 def qualified(sentence: str, inventory: Inventory, *, has_all_wal: bool) -> str:
@@ -104,6 +114,16 @@ def repair(item: Unreplicated, primary: str) -> tuple[str, str]:
     """Return advice on repairing an object that was not replicated, and a command or ""."""
     label = f"The {_NOUNS[item.kind]} {_label(item)}"
     match item.kind:
+        case UnreplicatedKind.UNLOGGED_TABLE if item.may_be_empty:
+            return f"{label} is empty on {primary}. If it had rows, load them again.", ""
+        case UnreplicatedKind.UNLOGGED_SEQUENCE if item.may_be_empty:
+            return f"{label} is at its start on {primary}. If it was used, call setval().", ""
+        case UnreplicatedKind.TABLE_DATA:
+            return (
+                f"{primary} lacked pages of a table or index when it was last compared. Copy the"
+                " missing rows from another node or a backup, and reindex (docs/repairs.md).",
+                "",
+            )
         case UnreplicatedKind.UNLOGGED_TABLE:
             return f"{label} is empty on {primary}. Load its rows again from their source.", ""
         case UnreplicatedKind.UNLOGGED_SEQUENCE:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import Slot
 from failoverd.core.facts.evidence import ProofKind
 from failoverd.core.facts.logical_slots import (
@@ -103,7 +104,15 @@ def left_behind(machine: Machine) -> Inventory:
     inventory = machine.memory.inventory.with_files(state.proof.unlogged_files if state else None)
     inventory = inventory.without(UnreplicatedKind.UNINSPECTED_DISK).with_slots(slot_fates(machine))
     inventory = _with_candidates_subscriptions(inventory, machine)
+    if state is not None:
+        inventory = with_lacking_data(inventory, state.candidate, machine.memory)
     return inventory.affected(has_all_wal=_promotes_with_all_wal(machine))
+
+
+def with_lacking_data(inventory: Inventory, node: NodeName, memory: Memory) -> Inventory:
+    """Add the table data that a new primary is known to lack (rule 38)."""
+    is_lacking = node in memory.lacking_data
+    return inventory.plus([Unreplicated(UnreplicatedKind.TABLE_DATA, node)] if is_lacking else [])
 
 
 def _with_candidates_subscriptions(inventory: Inventory, machine: Machine) -> Inventory:
@@ -117,6 +126,7 @@ def _with_candidates_subscriptions(inventory: Inventory, machine: Machine) -> In
     if state is None or report is None or not (server := report.server or report.last_server):
         return inventory
     is_guaranteed = state.loss.nothing and not state.loss.unverified
+    is_guaranteed = is_guaranteed and _has_all_seen_wal(machine, state)
     known = {
         Unreplicated(UnreplicatedKind.SUBSCRIPTION, each.name, each.database): each.waits
         for each in server.subscriptions
@@ -130,6 +140,18 @@ def _with_candidates_subscriptions(inventory: Inventory, machine: Machine) -> In
     )
     at_risk = (item for item, waits in known.items() if not (waits and is_guaranteed))
     return replace(inventory, objects=(*others, *at_risk))
+
+
+def _has_all_seen_wal(machine: Machine, state: Promoting | Confirming) -> bool:
+    """Return whether a receiver has all the WAL that the old primary was last seen to have.
+
+    Otherwise a commit may have waited in vain. If that wait was interrupted, for example by a
+    restart of the apply worker, PostgreSQL has confirmed the commit to the publisher all the same.
+    """
+    seen, kept = machine.memory.flushed.get(state.proof.node), machine.keeper_frozen
+    ends = [frozen.position for frozen in machine.frozen.values()]
+    ends += filter(None, [machine.requested_position, kept and kept.end])
+    return seen is not None and any(end >= seen for end in ends)
 
 
 def with_slot_fates(machine: Machine, before: Machine, node: NodeName) -> Machine:

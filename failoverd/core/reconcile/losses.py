@@ -10,7 +10,7 @@ from failoverd.core.facts.loss_statement import stated_bytes
 from failoverd.core.facts.losses import Commits, Loss
 from failoverd.core.facts.unreplicated import UNREAD, Inventory, UnreplicatedKind
 from failoverd.core.failover.salvage import exact_loss
-from failoverd.core.failover.slot_fates import left_behind
+from failoverd.core.failover.slot_fates import left_behind, with_lacking_data
 from failoverd.core.policy import Policy
 from failoverd.core.state import effects, results
 from failoverd.core.state.events import Event, Replied
@@ -58,6 +58,7 @@ def loss_of_change(before: Machine, after: Machine) -> Loss | None:
         for slot in logical(before.memory.slots)
     )
     objects = before.memory.inventory.with_slots(fates).without(UnreplicatedKind.SUBSCRIPTION)
+    objects = with_lacking_data(objects, new, before.memory)
     return Loss(old, new, objects, Commits.UNKNOWN, awaits_names=True)
 
 

@@ -319,7 +319,9 @@ def archive_problems(facts: VerdictFacts) -> Iterator[Problem]:
 def loss_problems(facts: VerdictFacts) -> Iterator[Problem]:
     """Yield a problem for lost data, of which nothing else may be left to show."""
     if losses := [loss for loss in facts.machine.memory.losses if loss.is_known]:
-        is_certain = any(loss.objects.objects or loss.commits is Commits.LOST for loss in losses)
+        is_certain = any(
+            loss.objects.is_verified or loss.commits is Commits.LOST for loss in losses
+        )
         verb = "was" if is_certain else "may have been"
         sentence = f"Data {verb} lost when {losses[-1].new_primary} took over."
         report = f"For the repairs: failoverd report{CLUSTER_OPTION}"

@@ -17,7 +17,9 @@ from failoverd.core.state.effects import Checkpoint, Fence, PreparePrimary, Redi
 from failoverd.core.state.events import (
     Observed,
     OperatorAcknowledges,
+    OperatorFailover,
     OperatorRestarts,
+    Trigger,
 )
 from failoverd.core.state.results import Checkpointed, NotConfigured, PrimaryPrepared, Thawed
 from failoverd.core.state.rolling_restart import RestartRequest
@@ -181,6 +183,30 @@ def test_table_that_no_inspection_has_seen_is_named_and_degrades_until_ack(files
     assert "public.staging (in shop) is empty on pg2" in report_of(cluster)
     assert "succeeded" not in report_of(cluster)
     assert has_loss_problem(lasting(cluster.restarted(), dead(), healthy(timeline=2)))
+    assert not has_loss_problem(cluster.told(OperatorAcknowledges("ann")))
+
+
+@pytest.mark.parametrize(
+    ("inspected", "title", "lost"),
+    [(Inventory(), "possible data loss", "any contents"), (ROWS, "data loss", "the rows")],
+)
+def test_table_on_an_unread_disk_is_lost_only_if_it_was_seen_with_rows(inspected, title, lost):
+    cluster = failed_over(unlogged_files=None).answered(Thaw, Thawed(WORDS))
+    cluster.answered(PreparePrimary, PrimaryPrepared(WORDS, emptied=ROWS.doubted(inspected)))
+    assert f"completed with {title}" in report_of(cluster)
+    assert f"lacks {lost} of the unlogged table public.staging" in report_of(cluster)
+    assert has_loss_problem(cluster)
+
+
+def test_table_data_that_the_new_primary_lacks_is_a_loss_that_no_setting_accepts():
+    policy = replace(READY, accepted_losses=frozenset({"unreplicated_data"}))
+    cluster = reported(policy, GateState.NONE)
+    cluster.happens(Observed(cluster.machine.view, lacking_data=frozenset({PG2})))
+    cluster.sees(dead(), cut_off()).told(OperatorFailover(Trigger.COMMAND, "ann", PG2))
+    cluster.promotes_pg2(unlogged_files=()).answered(Redirect, NotConfigured(WORDS))
+    assert has_loss_problem(cluster.sees(dead(), healthy(timeline=2)))
+    assert "completed with data loss" in report_of(cluster)
+    assert "no data" not in report_of(cluster).lower()
     assert not has_loss_problem(cluster.told(OperatorAcknowledges("ann")))
 
 

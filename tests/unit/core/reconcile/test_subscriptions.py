@@ -10,6 +10,7 @@ from failoverd.core.facts.derived import Derived
 from failoverd.core.facts.evidence import WalLoss
 from failoverd.core.facts.subscriptions import Subscription
 from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
+from failoverd.core.facts.values import Lsn
 from failoverd.core.failover.slot_fates import left_behind
 from failoverd.core.policy import Mode
 from failoverd.core.reconcile.derived import RETRY_S
@@ -92,3 +93,16 @@ def test_failover_names_each_subscription_that_may_have_a_gap(
     memory = replace(machine.memory, inventory=Inventory((item,) * is_in_inventory))
     machine = replace(machine, memory=memory, state=replace(machine.state, loss=loss))
     assert left_behind(machine).of_kind(item.kind) == (item,) * is_named
+
+
+@pytest.mark.parametrize(("unreceived_bytes", "is_named"), [(0, False), (200, True)])
+def test_subscription_is_named_if_the_primary_was_seen_with_wal_that_no_receiver_has(
+    unreceived_bytes, is_named
+):
+    """An apply worker that restarts while its commit waits confirms that commit."""
+    daemon, lsn = Publishing(PAIR).watches(*nodes(WAITING)), Lsn(HERE + unreceived_bytes)
+    primary = healthy(lsn, flushed_lsn=lsn, subscriptions=(WAITING,))
+    daemon.watches(primary, streaming(subscriptions=(WAITING,))).crashes()
+    machine = daemon.fenced_at(None).froze({PG2: HERE}).answered(Salvage, NOTHING).machine
+    machine = replace(machine, state=replace(machine.state, loss=GUARANTEED))
+    assert bool(left_behind(machine).objects) is is_named
