@@ -67,7 +67,8 @@ select string_agg(name, ' ' order by name) filter (where pending_restart) as nam
                    and setting !~ '(^|[\s?&])dbname\s*=|^postgres(ql)?://[^/?]*/[^?]')
          as has_dbname,
        current_setting('synchronized_standby_slots', true) as awaited,
-       pg_size_bytes(current_setting('max_wal_size')) as max_wal_bytes
+       pg_size_bytes(current_setting('max_wal_size')) as max_wal_bytes,
+       pg_size_bytes(current_setting('wal_keep_size')) as wal_keep_bytes
   from pg_show_all_settings()
 """
 """A query for the changed settings that need a restart, and for those that logical slots need.
@@ -172,6 +173,7 @@ def _slot_settings(row: Mapping[str, Any]) -> SlotSettings:
         row["has_dbname"],
         tuple(sorted(awaited)),
         row["max_wal_bytes"],
+        row["wal_keep_bytes"],
     )
 
 

@@ -86,6 +86,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             wal_written=answer.number("wal_written"),
             has_disk_fault=answer.field("disk_fault") == "yes",
             unlogged_files=_unlogged_files(answer),
+            unarchived_from=Lsn.parse(lsn) if (lsn := answer.field("unarchived_from")) else None,
         )
     except (ValueError, LookupError):
         return None

@@ -302,6 +302,8 @@ class Memory:
 
     It is None unless the primary is shutting down or was shut down (planned_stop.py).
     """
+    unarchived_from: Lsn | None = stored(None, added=True, lazy=True)
+    """During `planned_stop`, where the WAL begins that the primary has not archived."""
     losses: tuple[Loss, ...] = stored((), added=True)
     """What changes of primary have lost, or may have, since the last `failoverd ack`."""
     lacking_data: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)

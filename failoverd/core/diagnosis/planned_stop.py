@@ -25,4 +25,8 @@ def track_planned_stop(memory: Memory, primary: NodeReport) -> Memory:
         stop = stop or Inventory()
     elif facts is not None or primary.server is not None:
         stop = None
+    unarchived_from = memory.unarchived_from if facts is None else facts.unarchived_from
+    unarchived_from = None if stop is None else unarchived_from
+    if unarchived_from != memory.unarchived_from:
+        memory = replace(memory, unarchived_from=unarchived_from)
     return memory if stop is memory.planned_stop else replace(memory, planned_stop=stop)

@@ -97,6 +97,8 @@ class SlotSettings:
     """The physical slots in `synchronized_standby_slots`, sorted."""
     max_wal_bytes: int = 0
     """`max_wal_size`, which is about the most WAL that a restart replays."""
+    wal_keep_bytes: int = stored(0, added=True)
+    """`wal_keep_size`, which is the WAL that a new primary can archive for its predecessor."""
 
 
 class Outcome(enum.StrEnum):
@@ -501,6 +503,8 @@ class HostFacts:
     """Whether a synced test write has failed or hung. It is tried while the primary is stalled."""
     unlogged_files: tuple[str, ...] | None = stored(None, added=True)
     """The files that hold unlogged data. Only a primary that is down is searched for them."""
+    unarchived_from: Lsn | None = stored(None, added=True)
+    """Where the WAL begins that a primary has not archived, once it has been shut down."""
 
     @property
     def log_quote(self) -> str:

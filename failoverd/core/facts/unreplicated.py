@@ -127,7 +127,10 @@ class Inventory:
         return newer.only(UNLOGGED).plus(i for i in self.objects if i.kind not in UNLOGGED)
 
     def doubted(self, earlier: Inventory) -> Inventory:
-        """Mark the relations that `earlier` did not find to hold data, unless it names none."""
+        """Mark the relations that `earlier` did not find to hold data.
+
+        None is marked if `earlier` has files with data whose relations are not known.
+        """
         if earlier.of_kind(UnreplicatedKind.UNLOGGED_FILE):
             return self
         objects = (

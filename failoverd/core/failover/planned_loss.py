@@ -104,6 +104,8 @@ def expected_loss(machine: Machine, node: NodeName, policy: Policy) -> Inventory
     if report.announces_shutdown or (report.writable and memory.planned_stop is None):
         return loss
     loss = loss.plus(backup_loss(_consumers_at_stake(machine, node, policy), policy).objects)
+    if _lacks_unarchived_wal(machine, node):
+        loss = loss.plus(backup_loss(["archive"], policy).objects)
     unlogged = unlogged_loss(memory.inventory, policy)
     return loss.with_unlogged(unlogged) if unlogged.objects else loss
 
@@ -117,6 +119,21 @@ def _consumers_at_stake(machine: Machine, node: NodeName, policy: Policy) -> lis
     if primary is None:  # Only an earlier daemon process has seen how far behind they were.
         return [slot.name for slot in consumer_slots(memory.slots, memory, policy.nodes)]
     return [slot.name for slot in unretained_consumers(primary, standby, memory, policy.nodes)]
+
+
+def _lacks_unarchived_wal(machine: Machine, node: NodeName) -> bool:
+    """Return whether the standby could not archive all that a stopped primary has left.
+
+    Its next restartpoint removes the WAL that `wal_keep_size` does not keep.
+    """
+    needed_from, report = machine.memory.unarchived_from, machine.view.report(node)
+    standby, facts = report.server, report.host.facts
+    if needed_from is None or standby is None or standby.received_lsn is None:
+        return False
+    if facts is not None and facts.oldest_wal is not None and facts.oldest_wal > needed_from:
+        return True
+    keep_bytes = 0 if standby.slot_settings is None else standby.slot_settings.wal_keep_bytes
+    return standby.received_lsn - needed_from > keep_bytes
 
 
 def loss_after_stop(machine: Machine, node: NodeName | None, policy: Policy) -> str:

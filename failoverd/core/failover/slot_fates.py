@@ -126,7 +126,7 @@ def _with_candidates_subscriptions(inventory: Inventory, machine: Machine) -> In
     if state is None or report is None or not (server := report.server or report.last_server):
         return inventory
     is_guaranteed = state.loss.nothing and not state.loss.unverified
-    is_guaranteed = is_guaranteed and _has_all_seen_wal(machine, state)
+    is_guaranteed = is_guaranteed and _has_all_seen_wal(machine)
     known = {
         Unreplicated(UnreplicatedKind.SUBSCRIPTION, each.name, each.database): each.waits
         for each in server.subscriptions
@@ -142,13 +142,13 @@ def _with_candidates_subscriptions(inventory: Inventory, machine: Machine) -> In
     return replace(inventory, objects=(*others, *at_risk))
 
 
-def _has_all_seen_wal(machine: Machine, state: Promoting | Confirming) -> bool:
+def _has_all_seen_wal(machine: Machine) -> bool:
     """Return whether a receiver has all the WAL that the old primary was last seen to have.
 
     Otherwise a commit may have waited in vain. If that wait was interrupted, for example by a
     restart of the apply worker, PostgreSQL has confirmed the commit to the publisher all the same.
     """
-    seen, kept = machine.memory.flushed.get(state.proof.node), machine.keeper_frozen
+    seen, kept = machine.memory.primary_lsn, machine.keeper_frozen
     ends = [frozen.position for frozen in machine.frozen.values()]
     ends += filter(None, [machine.requested_position, kept and kept.end])
     return seen is not None and any(end >= seen for end in ends)

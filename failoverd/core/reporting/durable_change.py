@@ -60,6 +60,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "other_collations": "which standbys have another collation",
     "inventory": "which data is not replicated",
     "planned_stop": "whether the primary was shut down",
+    "unarchived_from": "which WAL the stopped primary has not archived",
     "losses": "what a change of primary has lost",
     "forked": "which nodes have WAL that conflicts with the primary's",
     "promoted_nodes": "which nodes someone else has promoted",

@@ -132,18 +132,23 @@ test_disks() {
 	echo passed
 }
 
-# Report where the WAL in pg_wal begins. Names sort by timeline first, so compare them all.
-say_oldest_wal() {
+# Report where the WAL in pg_wal begins.
+say_oldest_wal() { say_oldest_segment oldest_wal "$DATA/pg_wal" ''; }
+
+# say_oldest_segment FIELD DIRECTORY SUFFIX: report the first position for which such a file exists.
+# Names sort by timeline first, so compare them all.
+say_oldest_segment() {
 	is_number "$WAL_SEGMENT" || return 0
 	oldest=''
 	set +f
-	for segment in "$DATA"/pg_wal/????????????????????????; do
-		segment=${segment#"$DATA"/pg_wal/????????}
+	for segment in "$2"/????????????????????????"$3"; do
+		segment=${segment%"$3"}
+		segment=${segment#"$2"/????????}
 		case $segment in *[!0-9A-F]*) continue ;; esac
 		[ -n "$oldest" ] && [ "$((0x$segment))" -ge "$((0x$oldest))" ] || oldest=$segment
 	done
 	set -f
-	[ -z "$oldest" ] || printf 'oldest_wal=%s/%X\n' "${oldest%????????}" "$((0x${oldest#????????} * WAL_SEGMENT))"
+	[ -z "$oldest" ] || printf '%s=%s/%X\n' "$1" "${oldest%????????}" "$((0x${oldest#????????} * WAL_SEGMENT))"
 }
 
 # read_parents FILE: set PARENTS to the entries of a history file, as TIMELINE:POSITION words.
@@ -200,6 +205,8 @@ verb_status() {
 	say_own_timeline
 	[ -n "$PROCESSES" ] || say_if_half_overwritten
 	[ "$PROCESSES$CONTROL_STATE:$GUARD" != 'shut down:none' ] || say_unlogged_files 2
+	[ "$CONTROL_STATE" != 'shut down' ] || say_oldest_segment unarchived_from "$DATA/pg_wal/archive_status" .ready
+	[ "$CONTROL_STATE:$GUARD:$FD_explain_stall" != 'in archive recovery:none:' ] || say_oldest_wal
 	say_if_archive
 	say_dead_man
 	[ -z "$FD_explain_silence" ] || say_why_silent

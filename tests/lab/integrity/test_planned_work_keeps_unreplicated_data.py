@@ -97,6 +97,37 @@ def test_commands_and_a_clean_stop_keep_unlogged_rows_until_their_loss_is_accept
     assert not has_loss(cluster)
 
 
+def test_clean_stop_leaves_no_gap_in_an_archive_that_is_failing(lab):
+    pg1, pg2 = servers = lab.pair(synchronous=False)
+    command = "test -e /tmp/archive/up && cp %p /tmp/archive/%f"
+    for server in reversed(servers):
+        server.run(["mkdir", "-m", "777", "/tmp/archive"])
+        server.configure(
+            {"archive_mode": "on", "archive_command": command, "wal_keep_size": "32MB"}
+        )
+        server.pg_ctl_stop()
+        server.start()
+    pg2.wait_until_streaming()
+    cluster = planned(lab, servers=servers, rate=20)
+    can_switch_over(cluster)
+    first = pg1.sql("select pg_walfile_name(pg_current_wal_lsn())")
+    for _ in range(6):
+        pg1.sql("select pg_logical_emit_message(true, 'load', ''); select pg_switch_wal()")
+    end = pg1.sql("checkpoint; select pg_current_wal_lsn()").split()[-1]
+    pg2.wait_for_sql(f"select pg_last_wal_replay_lsn() >= '{end}'", "t")
+    pg2.sql("checkpoint")
+    assert not (pg2.data / "pg_wal" / first).exists()
+
+    pg1.pg_ctl_stop()
+
+    cluster.wait_until(lambda: cluster.status()["blocked"], 60, "the failover is blocked")
+    assert "WAL that a backup still needs" in lab.monitor.failoverd("status", check=False).stdout
+    pg1.run(["touch", "/tmp/archive/up"])
+    lab.monitor.failoverd("unfence", "pg1", "--yes", timeout_s=120)
+    pg1.wait_for_sql(f"select pg_stat_file('/tmp/archive/{first}', true) is not null", "t", 90)
+    assert pg2.in_recovery
+
+
 def test_failover_names_a_table_that_no_check_has_seen(lab):
     cluster = planned(lab, rate=20)
     can_switch_over(cluster)

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.commands.rolling_restart import plan_restart
-from failoverd.core.facts.cluster import ControlState, GateState, Slot
+from failoverd.core.facts.cluster import ControlState, GateState, Slot, SlotSettings
 from failoverd.core.facts.evidence import WalEnd
 from failoverd.core.facts.unreplicated import UNREAD, Inventory, Unreplicated, UnreplicatedKind
 from failoverd.core.facts.values import Lsn, Timeline
@@ -53,10 +53,10 @@ def knowing(daemon, inventory):
     return daemon.happens(Observed(daemon.machine.view, inventory=inventory))
 
 
-def stopped(files, control=ControlState.SHUT_DOWN):
+def stopped(files, control=ControlState.SHUT_DOWN, **more):
     def node(name, at):
         report = dead(control)(name, at)
-        facts = replace(report.host.facts, unlogged_files=files)
+        facts = replace(report.host.facts, unlogged_files=files, **more)
         return replace(report, host=replace(report.host, facts=facts))
 
     return node
@@ -118,6 +118,36 @@ def test_clean_stop_waits_for_a_backup_that_may_be_far_behind(
         return replace(stopped(())(name, at), last_server=last)
 
     assert isinstance(lasting(daemon, primary, cut_off()).state, state)
+
+
+FAR = HERE + (1 << 30)
+
+
+@pytest.mark.parametrize(
+    ("unarchived_from", "keep_bytes", "oldest_wal", "state"),
+    [
+        (None, 0, None, Fencing),
+        (Lsn(HERE), 1 << 30, Lsn(0), Fencing),
+        (Lsn(HERE), 1 << 29, Lsn(0), Blocked),
+        (Lsn(HERE), 1 << 30, Lsn(FAR), Blocked),
+    ],
+    ids=["archived", "retained", "removed", "never copied"],
+)
+def test_clean_stop_waits_for_unarchived_wal_that_the_standby_lacks(
+    unarchived_from, keep_bytes, oldest_wal, state
+):
+    def standby(name, at):
+        settings = SlotSettings(wal_keep_bytes=keep_bytes)
+        report = cut_off(lag=HERE - FAR, slot_settings=settings)(name, at)
+        facts = replace(report.host.facts, oldest_wal=oldest_wal)
+        return replace(report, host=replace(report.host, facts=facts))
+
+    policy = replace(READY, fences_without_host=True)
+    daemon = lasting(watching(policy), stopped((), unarchived_from=unarchived_from), standby)
+    assert isinstance(daemon.state, state)
+    if state is Blocked:
+        assert "WAL that a backup still needs" in daemon.state.why
+        assert "a backup" in lasting(daemon.restarted(), gone(), standby).state.why
 
 
 def test_shutdown_begins_no_switchover_that_would_lose_a_slot():

@@ -383,7 +383,7 @@ def test_diverged_standby_is_copied_unless_it_has_no_commit_of_its_own(measured,
     daemon.machine = replace(daemon.machine, jobs=jobs, memory=memory)
     (count,) = measure_divergence_effects(daemon.sees(primary, cut_off()).machine)
     result = measured and DivergenceMeasured(divergence(node=PG2, against=PG1, **measured), WORDS)
-    daemon.happens(Replied(count, result or FAILED, daemon.machine.visit)).sees(primary, cut_off())
+    daemon.happens(Replied(daemon.machine.visit, count, result or FAILED)).sees(primary, cut_off())
     (effect,) = daemon.sees(primary, cut_off(), after=700).asked(Rejoin)
     assert effect.copied is is_copied
     assert next_rejoin(daemon.answered(Rejoin, BROKEN).restarted()).copied is is_copied

@@ -10,7 +10,6 @@ from failoverd.core.facts.derived import Derived
 from failoverd.core.facts.evidence import WalLoss
 from failoverd.core.facts.subscriptions import Subscription
 from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
-from failoverd.core.facts.values import Lsn
 from failoverd.core.failover.slot_fates import left_behind
 from failoverd.core.policy import Mode
 from failoverd.core.reconcile.derived import RETRY_S
@@ -100,8 +99,8 @@ def test_subscription_is_named_if_the_primary_was_seen_with_wal_that_no_receiver
     unreceived_bytes, is_named
 ):
     """An apply worker that restarts while its commit waits confirms that commit."""
-    daemon, lsn = Publishing(PAIR).watches(*nodes(WAITING)), Lsn(HERE + unreceived_bytes)
-    primary = healthy(lsn, flushed_lsn=lsn, subscriptions=(WAITING,))
+    daemon = Publishing(PAIR).watches(*nodes(WAITING))
+    primary = healthy(HERE + unreceived_bytes, subscriptions=(WAITING,))
     daemon.watches(primary, streaming(subscriptions=(WAITING,))).crashes()
     machine = daemon.fenced_at(None).froze({PG2: HERE}).answered(Salvage, NOTHING).machine
     machine = replace(machine, state=replace(machine.state, loss=GUARANTEED))
