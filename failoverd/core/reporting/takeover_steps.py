@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from failoverd.core.commands.command_line import as_command
 from failoverd.core.commands.confirm_fenced import loss_by_confirming, responding_in
 from failoverd.core.commands.failover import loss_by_order
 from failoverd.core.commands.restore import going_back
@@ -308,8 +309,10 @@ def _by_order_and_confirmation(plan: StepPlan, node: NodeName) -> Takeover | Non
     for command, election in _orders(kept_off.machine, node, plan.policy, accepts_loss=False):
         if election.candidate is None or not kept_off.accepts(command):
             continue
-        detail = f"It reports that {plan.primary} cannot be fenced, which the next step settles."
-        ordered = kept_off.run("", f"Choose {node}.", command, _unfit_risk(plan, node), detail)
+        ordered = kept_off.run("", f"Choose {node}.", command, _unfit_risk(plan, node))
+        # This failover cannot finish before the next step, so a command that waited would fail.
+        choice = replace(ordered.steps[-1], command=f"{as_command(command)} --no-wait")
+        ordered = replace(ordered, steps=(*kept_off.steps, choice))
         fencing = ordered.machine.state
         if not isinstance(fencing, Fencing):
             continue

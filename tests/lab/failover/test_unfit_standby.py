@@ -86,9 +86,12 @@ def test_steps_in_status_promote_that_standby_once_the_primary_is_lost(lab):
     for step in (order, confirmation):
         words = shlex.split(step["command"])[1:]
         result = lab.monitor.failoverd(*words, "--yes", check=False, timeout_s=120)
+        assert result.returncode == 0, result.stdout + result.stderr
 
-    assert result.returncode == 0, result.stdout + result.stderr
     cluster.wait_until_failed_over()
+    assert "completed with data loss" in lab.monitor.failoverd("report").stdout
+    problems = cluster.status()["verdict"]["problems"]
+    assert any(problem["subject"] == "data_loss" for problem in problems)
 
 
 def test_standby_that_sorts_differently_is_not_promoted(lab):

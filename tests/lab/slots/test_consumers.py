@@ -136,6 +136,24 @@ def test_consumer_does_not_get_ahead_of_a_standby_that_was_cut_off(lab):
     f.assert_nothing_missed(may_lose_commits=True)
 
 
+def test_operators_name_in_synchronized_standby_slots_follows_the_primary(lab):
+    f = feeding(lab, 18)
+    pg1, pg2, setting = f.cluster.pg1, f.cluster.pg2, "show synchronized_standby_slots"
+    f.wait_until_slots_survive("host_loss")
+    pg1.sql("select pg_create_physical_replication_slot('backup', true)")
+    pg1.sql("alter system set synchronized_standby_slots = 'backup'")
+    pg1.sql("select pg_reload_conf()")
+    pg1.wait_for_sql(setting, "backup,pg2", 60)
+
+    pg1.kill9_all()
+    f.wait_until_replaced(pg1)
+
+    pg2.wait_for_sql(setting, "backup,pg1", 120)
+    pg2.sql("select pg_drop_replication_slot('backup')")
+    pg2.wait_for_sql(setting, "pg1", 60)
+    f.assert_nothing_missed()
+
+
 def test_slot_with_a_gap_serves_nothing_while_the_daemon_is_down(lab):
     f = feeding(lab, 17, dead_man=False)
     pg2, decoded = (

@@ -79,6 +79,7 @@ def test_way_out_of_a_lost_primary_names_the_standby_and_the_damage(fault):
     _, order, confirmation = way.steps
     assert "bring back pg1" in way.steps[0].preface
     assert order.command.startswith("failoverd failover --to pg2")
+    assert order.command.endswith(" --no-wait")
     assert "pg2" in order.risk
     assert refusal(daemon, confirmation.event)
 
