@@ -63,13 +63,17 @@ class DrawnCase:
     """The number of failoverd's step at which the second event strikes, counted from 1."""
     planned_work: str = ""
     """The work that precedes the events if the cluster has unreplicated data, or else ""."""
+    has_unlogged: bool = False
+    """Whether some of that data is unlogged. Planned work must then keep the primary."""
 
     @classmethod
     def of_seed(cls, seed: int) -> Self:
         case, rng = cls._with_events(seed), random.Random(f"data {seed}")
         # The slots of that data would retain all WAL of a bulk load, on disks in memory.
-        has_data = case.load.size != BULK and rng.random() < 0.5
-        return replace(case, planned_work=rng.choice(list(PLANNED_WORK))) if has_data else case
+        if case.load.size == BULK or rng.random() >= 0.5:
+            return case
+        work = rng.choice(list(PLANNED_WORK))
+        return replace(case, planned_work=work, has_unlogged=rng.random() < 0.5)
 
     @classmethod
     def _with_events(cls, seed: int) -> Self:
@@ -93,6 +97,7 @@ class DrawnCase:
     def __str__(self) -> str:
         second = f"-at{self.step}-{self.second}" if self.second else ""
         work = f"-after_{self.planned_work}" if self.planned_work else ""
+        work += "_with_unlogged" if self.has_unlogged else ""
         return f"{self.first}{second}-{self.load}{work}-{self.layout}"
 
     @property
@@ -114,9 +119,10 @@ class DrawnCase:
         world.cluster.lab.allow_two_primaries("the result records them")
         world.note(str(self))
         has_data = self.planned_work and isinstance(world.cluster, InstalledCluster)
-        data = DataOracle(world, self.planned_work) if has_data else None
-        if data and (lost := data.lost_by_planned_work):
-            return Result(Outcome.FAILED, {Finding.LOST_OBJECTS: f"{lost}"}, [], 0, 0)
+        data = DataOracle(world, has_unlogged=self.has_unlogged) if has_data else None
+        if data and (complaints := data.do_planned_work(self.planned_work)):
+            return Result(Outcome.FAILED, dict(complaints), [], 0, 0)
+        world.first_primary = world.cluster.primary.name
         try:
             load = RunningLoad(self.load, world)
         except NoEffectError as error:
@@ -177,8 +183,8 @@ class _Attempt:
             with self._requiring_effect():
                 self._load.verify()
             lost_commits = self._judge_loss()
-            for complaint in data.complaints(was_planned=self._case.is_planned) if data else ():
-                self._fail(Finding.LOST_OBJECTS, complaint)
+            if data:
+                self._judge_data(data, lost_commits)
         self._judge_primaries()
         outcome = Outcome.WITH_STEPS if operator.performed else Outcome.ALONE
         if self._failures or not has_writes:
@@ -253,21 +259,27 @@ class _Attempt:
 
     def _call_operator(self) -> bool:
         """Follow the steps of `status`, and return whether the writes are back."""
-        cluster, world = self._cluster, self._world
-        if not isinstance(cluster, InstalledCluster):
+        if not isinstance(self._cluster, InstalledCluster):
             return False
-        repairs = [repair for repair in world.repairs if repair.node is None]
-        if repairs or not cluster.monitor.is_on:
-            # There are no steps without failoverd's host, so the manual says to restore that first.
-            world.note("The operator boots failoverd's host.")
+        # There are no steps without failoverd's host, so the manual says to restore that first.
+        if self._restore_monitor():
             step = {"action": "bring_back", "node": "monitor", "command": "", "risk": ""}
             self._operator.performed.append(step)
-            cluster.power_off(cluster.monitor)
-            cluster.power_on(cluster.monitor)
-            world.repairs[:] = [repair for repair in world.repairs if repair not in repairs]
-            wait_until_booted(cluster, cluster.monitor)
-            world.ended_at = time.time()
+            self._world.ended_at = time.time()
         return self._operator.restore_writes()
+
+    def _restore_monitor(self) -> bool:
+        """Boot failoverd's host if it is off or has lost a disk, and return whether it had to."""
+        cluster, world = self._cluster, self._world
+        repairs = [repair for repair in world.repairs if repair.node is None]
+        if cluster.monitor.is_on and not repairs:
+            return False
+        world.note("The operator boots failoverd's host.")
+        cluster.power_off(cluster.monitor)
+        cluster.power_on(cluster.monitor)
+        world.repairs[:] = [repair for repair in world.repairs if repair not in repairs]
+        wait_until_booted(cluster, cluster.monitor)
+        return True
 
     # Judging
 
@@ -300,6 +312,15 @@ class _Attempt:
             self._fail(Finding.LOST_COMMITS, f"{self._cluster.primary.name} has {lost!r}")
         self._world.note(f"{len(commits)} commits were looked up on {self._cluster.primary.name}.")
         return sum(commit.id not in stored_ids for commit in commits)
+
+    def _judge_data(self, data: DataOracle, lost_commits: int) -> None:
+        self._restore_monitor()
+        for finding, detail in data.complaints(
+            was_planned=self._case.is_planned,
+            lost_commits=lost_commits,
+            may_lose_more=self._case.load.may_lose_rows,
+        ):
+            self._fail(finding, detail)
 
     def _judge_primaries(self) -> None:
         promotions = [(round(at - self._began_at, 1), n) for at, n in self._cluster.promotions()]

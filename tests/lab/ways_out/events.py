@@ -37,7 +37,8 @@ START = "pg_ctl_start"
 
 def _host_of(world: World, role: str) -> PoweredHost:
     cluster = world.cluster
-    return cluster.monitor if role == MONITOR else cluster.servers[role == STANDBY]
+    servers = sorted(cluster.servers, key=lambda server: server.name != world.first_primary)
+    return cluster.monitor if role == MONITOR else servers[role == STANDBY]
 
 
 @dataclass(frozen=True, slots=True)

@@ -54,6 +54,11 @@ class Load:
         count = 0 if size == IDLE else rng.choice((0, 1, 1, 2))
         return cls(size, tuple(sorted(rng.sample(list(TRAFFIC), count))))
 
+    @property
+    def may_lose_rows(self) -> bool:
+        """Whether a client writes rows that are not promised to survive a failover."""
+        return not {"unlogged", "asynchronous"}.isdisjoint(self.beside)
+
     def __str__(self) -> str:
         return "+".join((self.size, *self.beside))
 

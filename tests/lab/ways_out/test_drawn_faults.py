@@ -51,6 +51,7 @@ def test_hundred_seeds_cover_every_load_kind_of_fault_and_command():
 
     assert loads == {(IDLE, ""), *((s, name) for s in (LIGHT, BULK) for name in ("", *TRAFFIC))}
     assert {case.planned_work for case in HUNDRED} == {"", *PLANNED_WORK}
+    assert {case.has_unlogged for case in HUNDRED if case.planned_work} == {False, True}
     assert {fault.kind for fault in faults} == set(KINDS)
     assert {f.target for f in faults if f.kind == "host"} == {PRIMARY, STANDBY, MONITOR}
     assert {n for e in events_of(HUNDRED, Commands) for n in e.names} == {

@@ -19,6 +19,8 @@ _RELEASES = ("failoverd relax", "synchronous_standby_names")
 class Finding(enum.StrEnum):
     LOST_COMMITS = "lost commits"
     LOST_OBJECTS = "lost objects"
+    WRONG_CLAIM = "wrong claim about a loss"
+    UNVERIFIED_OBJECTS = "objects not verified"
     TWO_PRIMARIES = "two primaries"
     LONG_OUTAGE = "long outage"
     WRITES_STAY_DOWN = "writes stay down"

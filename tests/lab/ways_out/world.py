@@ -46,6 +46,8 @@ class World:
     """When the primary had ended and the daemon was running."""
     draw: random.Random = field(default_factory=random.Random)
     """Chooses the moments at which procedures are interrupted."""
+    first_primary: str = "pg1"
+    """The primary when the events of a drawn case begin."""
     _notes: list[str] = field(default_factory=list)
 
     def note(self, text: str) -> None:
