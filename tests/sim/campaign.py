@@ -32,6 +32,7 @@ from tests.sim.model.plan import (
     SHUTDOWN_SEEDS,
     SITE_SEEDS,
     STALL_SEEDS,
+    UNFIT_SEEDS,
     Plan,
 )
 from tests.sim.scenarios.catalog import scenarios
@@ -177,6 +178,7 @@ def seeds_of(number: int) -> tuple[int, ...]:
         (SHUTDOWN_SEEDS, 25),
         (OVERLOAD_SEEDS, 20),
         (STALL_SEEDS, 20),
+        (UNFIT_SEEDS, 10),
     )
     return tuple(first + number // period for first, period in periods if number % period == 0)
 

@@ -221,6 +221,7 @@ class Oracle:
             is_allowed
             and host.name not in d.machine.memory.maintenance
             and server is not primary
+            and not server.is_unfit_to_replace(primary)
             and server.postmaster
             and server.recovery
             and not (server.marker and host.name in d.machine.saved)  # Its promotion has failed.

@@ -27,6 +27,7 @@ from tests.sim.faults.shutdowns import SCRIPTED_SHUTDOWNS, SHUTDOWNS
 from tests.sim.faults.sites import SITES
 from tests.sim.faults.surprises import SURPRISES
 from tests.sim.faults.targets import TARGETS
+from tests.sim.faults.unfit_standbys import READ_ONLY, UNFIT
 from tests.sim.faults.upkeep import UPKEEP
 from tests.sim.faults.watchers import RESTORES, WATCHERS
 from tests.sim.model.postgres import Host
@@ -37,7 +38,7 @@ HANDLERS: dict[str, Injector] = {
     **LEASES, **FOLLOWERS, **SCRIPTED_STOPS,
     **STORAGE, **BOOTS, **SCRIPTED_BOOTS, **WATCHERS, **RESTORES, **KEEPERS, **LOST_WAL,
     **SITES, **IMAGES, **BACKUP_RESTORES, **SAFEGUARDS, **SURPRISES, **SHUTDOWNS,
-    **SCRIPTED_SHUTDOWNS, **UPKEEP, **OVERLOADS, **STALLS,
+    **SCRIPTED_SHUTDOWNS, **UPKEEP, **OVERLOADS, **STALLS, **UNFIT, **READ_ONLY,
 }  # fmt: skip
 TROUBLE_BEGINS, TROUBLE_ENDS = 4.0, 40.0
 DEADLY = (
@@ -262,6 +263,11 @@ def draw_stalls(rng: random.Random) -> tuple[Fault, ...]:
         whom = rng.choice(("failover", "pause")) if kind == "order" else _whom(rng)
         faults.append(Fault(when, kind, whom, _duration(rng), rng.randrange(60)))
     return tuple(sorted((f for f in faults if f.at + f.lasts < 57.0), key=lambda f: f.at))
+
+
+def draw_unfit_standby(rng: random.Random) -> Fault:
+    """Draw a defect that a standby has before any other fault begins."""
+    return Fault(2.0, rng.choice((*UNFIT, *UNFIT, *READ_ONLY)), "a standby", 0.0, rng.randrange(60))
 
 
 def over_at(faults: tuple[Fault, ...], latest: float = TROUBLE_ENDS) -> float:

@@ -95,7 +95,10 @@ def _further(world: World, server: Server, effect: Promote, d: Daemon) -> str | 
         able = not d.policy.nodes[name].never and name not in d.machine.promotion_requested
         # A standby with lower settings cannot be promoted, so its WAL must be salvaged.
         is_remote = d.policy.site_of(name) != d.policy.site_of(primary)
-        is_salvaged = other.connections < needed or is_remote
+        is_unfit = other.stays_read_only or (
+            primary and other.is_unfit_to_replace(world.server(primary))
+        )
+        is_salvaged = other.connections < needed or is_remote or is_unfit
         holds = lsn(len(server.wal)) if is_salvaged else effect.position
         may_leave = d.policy.leaves_site or (incident is not None and incident.is_commanded)
         able = able and (may_leave or not is_remote)

@@ -48,6 +48,7 @@ from tests.sim.invariants.planned_work import PlannedWorkChecks
 from tests.sim.invariants.receivers import ReceiverChecks
 from tests.sim.invariants.recovery import RecoveryChecks
 from tests.sim.invariants.redirects import RedirectChecks
+from tests.sim.invariants.unfit_standbys import UnfitStandbyChecks
 from tests.sim.invariants.visibility import Visibility
 from tests.sim.model.connections import connect_outcome
 from tests.sim.model.daemon import Daemon
@@ -100,6 +101,7 @@ class Invariants:
         self.failovers = 0
         self.forgot: set[str] = set()
         """The daemons that lost their journal, and with it their pending jobs."""
+        self.unfit_standbys = UnfitStandbyChecks(world, self.forgot, self.fail)
         self.states: set[str] = set()
         self.metrics = MetricsPage() if metrics else None
         world.checks.append(self.happened)
@@ -393,6 +395,7 @@ class Invariants:
         self.slots.stepped(due)
         self.handovers.stepped(d, due)
         self.planned_work.stepped(due)
+        self.unfit_standbys.stepped(due)
         self.adoptions.stepped(d, due, is_excused=self.independent or bool(self.forgot))
         self.losses.rejoins_early(d, due, is_excused=self.receivers.was_changed_by_hand)
         if isinstance(due.event, Observed):

@@ -33,6 +33,7 @@ from tests.sim.faults.catalog import (
     draw_shutdowns,
     draw_site_faults,
     draw_stalls,
+    draw_unfit_standby,
     draw_watcher_faults,
 )
 from tests.sim.model.postgres import SyncNames
@@ -144,6 +145,8 @@ STALL_SEEDS = 6_000_000
 """Seeds from this one on keep the primary from committing, and use the real probes."""
 DEFAULT_SEEDS = 7_000_000
 """Seeds from this one on give the default settings to the faults of every earlier range."""
+UNFIT_SEEDS = 8_000_000
+"""Seeds from this one on also have a standby that gives wrong results, or would stay read-only."""
 
 
 def setup_policy(names: tuple[NodeName, ...]) -> Policy:
@@ -172,6 +175,10 @@ def default_policy(names: tuple[NodeName, ...]) -> Policy:
 
 def plan_of(seed: int) -> Plan:
     plan = _basic_plan(seed)
+    if seed >= UNFIT_SEEDS:
+        rng = random.Random(seed * 61 + 43)
+        plan = _with_defaults(plan, rng)
+        return replace(plan, faults=(draw_unfit_standby(rng), *plan.faults))
     if seed >= DEFAULT_SEEDS:
         return _with_defaults(plan, random.Random(seed * 59 + 41))
     if seed >= STALL_SEEDS:

@@ -18,6 +18,7 @@ from failoverd.daemon.poll_schedule import (
 )
 from failoverd.effects.context import Node
 from failoverd.probe.node import Attention, NodeProbe
+from tests.sim.model.comparisons import with_comparisons
 from tests.sim.model.connections import Session
 from tests.sim.model.kernel import Process, Steps
 from tests.sim.model.probes import ProbeState, round_of
@@ -93,7 +94,8 @@ class Poller:
             if name == d.machine.memory.primary:
                 self.doubt = not (report.held.ok and report.fresh.ok) and not report.our_fault
             keeper = None if world.keeper is None else world.keeper.report
-            d.happens(Observed(self._view(report), self.looks.seen, keeper=keeper))
+            observed = Observed(self._view(report), self.looks.seen, keeper=keeper)
+            d.happens(with_comparisons(observed, d.machine.memory, world))
             if world.now < beat and name not in self._hurried:
                 self._waiting.add(name)
                 yield beat - world.now

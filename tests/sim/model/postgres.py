@@ -129,6 +129,12 @@ class Server:
     unloaded_sync: str | None = None
     """A `synchronous_standby_names` that ALTER SYSTEM has written, until the next reload."""
     has_unlogged_rows: bool = False
+    lacks_table_data: bool = False
+    """Whether a table's file is too short. Only a full copy from an intact server repairs that."""
+    collation: int = 1
+    """The version of its host's collation library."""
+    stays_read_only: bool = False
+    """Whether it has `default_transaction_read_only` on, which is modeled only on a standby."""
     directory: int = 1
     connections: int = 100
     """`max_connections`. A standby with a lower value than its primary stops replaying."""
@@ -195,6 +201,9 @@ class Server:
     @property
     def processes(self) -> bool:
         return self.postmaster or self.orphan
+
+    def is_unfit_to_replace(self, primary: Server) -> bool:
+        return self.lacks_table_data or self.collation != primary.collation
 
     def serving(self, now: float) -> bool:
         """Return whether the server answers queries in existing sessions."""

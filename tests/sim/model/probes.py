@@ -164,6 +164,7 @@ def facts_of_server(world: World, name: NodeName, began: float, probe: ProbeStat
         may_skip_wait=server.sync is not None and world.skips_wait(server),
         received_lsn=lsn(server.received) if server.recovery else None,
         replayed_lsn=lsn(server.received) if server.recovery else None,
+        stays_read_only=server.recovery and server.stays_read_only,
         replay_paused=server.recovery and server.replay_paused,
         position_unknown=server.recovery and not server.has_received,
         receiver=receiver,

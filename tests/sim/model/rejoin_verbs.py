@@ -126,6 +126,8 @@ def _rewind_or_copy(world: World, host: Host, state: RejoinState) -> Steps:
     world.die(server)
     server.wal, server.timeline, server.history = list(source.wal), source.timeline, source.history
     server.heading, server.placeholders = (0, ()), 0
+    if act.method == "copy":
+        server.lacks_table_data = source.lacks_table_data
     server.standby_signal, server.slot, server.conninfo = True, "", source.name
     server.by_hand = server.powered_off = host.kept_down = False
     world.happened("step", "rewound")

@@ -76,6 +76,7 @@ def _rebuilt(world: World, host: Host, primary: Server) -> None:
     server.slot, server.conninfo = "", primary.name
     server.by_hand = server.powered_off = False
     server.directory += 1
+    server.lacks_table_data = primary.lacks_table_data
     host.kept_down = False
     if host.rejoin is not None:  # The operator ends whatever was writing to the old directory.
         host.rejoin.process.alive, host.rejoin = False, None

@@ -59,6 +59,7 @@ class World:
     acknowledged: list[Acknowledged] = field(default_factory=list[Acknowledged])
     commits: int = 0
     has_unlogged_table: bool = False
+    has_unfit_standby: bool = False
     story: list[tuple[float, str, str]] = field(default_factory=list[tuple[float, str, str]])
     checks: list[Callable[[str, object], None]] = field(default_factory=list[Callable])  # type: ignore[type-arg]
     targets: dict[str, Target] = field(default_factory=dict)

@@ -21,9 +21,10 @@ from tests.sim.mutations.defects_in_receivers import RECEIVERS
 from tests.sim.mutations.defects_in_recovery import RECOVERY
 from tests.sim.mutations.defects_in_restores import RESTORES
 from tests.sim.mutations.defects_in_scripts import FENCING_SCRIPTS, WATCHER
+from tests.sim.mutations.defects_in_unfit_standbys import UNFIT_STANDBYS
 
 MUTATIONS: tuple[Mutation, ...] = (
     *DECISION, *PROOF, *ELECTION, *MEMORY, *DIAGNOSIS, *EVIDENCE, *STEP, *MACHINE, *SITUATION,
     *OTHERS, *DEAD_MAN, *TARGETS, *LEASES, *RECOVERY, *PRIMARY_LEASE, *RECEIVERS, *EFFECTS,
-    *RESTORES, *HOST_SHUTDOWNS, *BUDGET, *FENCING_SCRIPTS, *WATCHER,
+    *RESTORES, *HOST_SHUTDOWNS, *UNFIT_STANDBYS, *BUDGET, *FENCING_SCRIPTS, *WATCHER,
 )  # fmt: skip

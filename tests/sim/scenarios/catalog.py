@@ -31,6 +31,7 @@ from tests.sim.scenarios.rolling_restarts import rolling_restart_scenarios
 from tests.sim.scenarios.single_safeguard import single_safeguard_scenarios
 from tests.sim.scenarios.stalls import stall_scenarios
 from tests.sim.scenarios.unattended import unattended_scenarios
+from tests.sim.scenarios.unfit_standbys import unfit_standby_scenarios
 
 PG1, PG2, PG3 = NAMES
 FIRST_PG2 = SyncNames(any_of=False, count=1, names=(PG2,))
@@ -104,6 +105,7 @@ def scenarios(every: int = 1) -> Iterator[tuple[str, Plan]]:
     yield from slot_scenarios(plan, 11 * every)
     yield from overload_scenarios(plan)
     yield from stall_scenarios(plan)
+    yield from unfit_standby_scenarios(plan)
 
 
 def _plain() -> Iterator[tuple[str, Plan]]:
