@@ -33,10 +33,13 @@ class Layout:
     standbys: int = 1
     is_default: bool = False
     """Whether the cluster has the default replication, which is `managed` with the keeper."""
+    is_logical: bool = False
+    """Whether a cluster with the default replication also has `wal_level = logical`."""
 
     def __str__(self) -> str:
         replication = "-default" if self.is_default else "-keeper" if self.has_keeper else ""
-        return f"{'pair' if self.standbys == 1 else 'trio'}{replication}"
+        logical = "-logical" if self.is_logical else ""
+        return f"{'pair' if self.standbys == 1 else 'trio'}{replication}{logical}"
 
 
 def publish_names(cluster: InstalledCluster, servers: Iterable[PoweredServer]) -> None:
@@ -105,6 +108,8 @@ def _install(cluster: InstalledCluster, layout: Layout) -> None:
     if layout.is_default:
         for server in reversed(cluster.servers):  # A standby's limit must not be the lower one.
             server.sql(f"alter system set max_prepared_transactions = {PREPARED_TRANSACTIONS}")
+            if layout.is_logical:
+                server.sql("alter system set wal_level = logical")
             server.systemctl("restart", server.service)
         for standby in cluster.servers[1:]:
             standby.wait_until_streaming()

@@ -72,8 +72,8 @@ class DrawnCase:
         # The slots of that data would retain all WAL of a bulk load, on disks in memory.
         if case.load.size == BULK or rng.random() >= 0.5:
             return case
-        work = rng.choice(list(PLANNED_WORK))
-        return replace(case, planned_work=work, has_unlogged=rng.random() < 0.5)
+        layout, work = replace(case.layout, is_logical=True), rng.choice(list(PLANNED_WORK))
+        return replace(case, layout=layout, planned_work=work, has_unlogged=rng.random() < 0.5)
 
     @classmethod
     def _with_events(cls, seed: int) -> Self:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.lab.harness.clusters.installed import InstalledCluster
 from tests.lab.ways_out import unreplicated
+from tests.lab.ways_out.clusters import Layout, boot_cluster
 from tests.lab.ways_out.logical_peer import CONNECT, SUBSCRIPTION
 from tests.lab.ways_out.unreplicated import DataOracle
 from tests.lab.ways_out.verdict import Finding
@@ -14,9 +14,10 @@ from tests.lab.ways_out.world import World
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(600)]
 
 
-def test_oracle_fails_a_switchover_that_is_allowed_to_lose_data(lab, monkeypatch):
+def test_oracle_fails_a_switchover_that_is_allowed_to_lose_data(lab, monkeypatch, tmp_path):
     monkeypatch.setattr(unreplicated, "REPORT_S", 5)
-    cluster = InstalledCluster.build(lab, defaults=True)
+    layout = Layout(has_keeper=True, is_default=True, is_logical=True)
+    cluster = boot_cluster(lab, layout, tmp_path / "images")
     oracle = DataOracle(World(cluster), has_unlogged=True)
     cluster.reconfigure({"accept_differences": ["warning:unreplicated_data"]})
     # The publication of the cluster passes on no deletion, so the subscriber has a row too many.

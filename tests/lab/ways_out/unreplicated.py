@@ -65,16 +65,12 @@ class DataOracle:
     """A database with one object of each kind, on a cluster that is otherwise healthy."""
 
     def __init__(self, world: World, *, has_unlogged: bool) -> None:
-        """Create the objects. Logical replication needs a rolling restart first."""
+        """Create the objects, on a cluster with `wal_level = logical`."""
         self._world, self._cluster = world, world.cluster
         self._queries = SLOTS | (UNLOGGED if has_unlogged else {})
         cluster = world.cluster
         unlogged = _CREATE_UNLOGGED if has_unlogged else ""
-        cluster.primary.sql(f"create database {DATABASE};\n{CONNECT}{unlogged}")
-        restart = ("set", "wal_level=logical", "--restart", "--yes")
-        cluster.monitor.failoverd(*restart, timeout_s=240)
-        cluster.wait_until_protected()
-        cluster.primary.sql(CONNECT + _CREATE_SLOTS)
+        cluster.primary.sql(f"create database {DATABASE};\n{CONNECT}{unlogged}{_CREATE_SLOTS}")
         self._peer = LogicalPeer(cluster)
         self._since = time.time()
         world.note("The unreplicated data and the subscriptions exist.")
