@@ -33,6 +33,8 @@ class BudgetChecks:
         """When something other than its load last kept a node from committing or being seen."""
         self._unlocked_at: dict[NodeName, float] = {}
         """When a node last had no locked catalog, or a slow host."""
+        self._without_standby_at = 0.0
+        """When no standby answered. Only a standby shows a lock before the next login test."""
         world.checks.append(self._happened)
         if world.has_real_probes:
             self._sample()
@@ -102,6 +104,8 @@ class BudgetChecks:
         if machine.diagnosis is Diagnosis.HUNG:
             self.fail(f"{d.name} says that {name} is hung, and its sessions commit")
         locked_s = world.now - max(since, self._unlocked_at[name], d.life.began_at)
+        if self._without_standby_at >= self._unlocked_at[name]:
+            locked_s -= d.policy.fresh_interval_s
         is_due = world.server(name).is_catalog_locked and locked_s > BUSY_WITHIN_S
         if is_due and machine.diagnosis is not Diagnosis.BUSY:
             self.fail(f"{d.name} says that {name} is {machine.diagnosis}, and its logins wait")
@@ -115,6 +119,8 @@ class BudgetChecks:
                 self._disturbed_at[name] = world.now
             if host.cpu_share < 1 or not host.server.is_catalog_locked:
                 self._unlocked_at[name] = world.now
+        if not any(server.recovery and server.serving(world.now) for server in world.servers()):
+            self._without_standby_at = world.now
         world.kernel.after(SAMPLE_S, self._sample)
 
 
