@@ -13,7 +13,8 @@
 # for a new primary: it lists the relations whose files are in FD_pages, or else all of them.
 #
 # A table that is locked or larger than 1 MB counts as holding data. The others are read, with their
-# TOAST tables, which also sets the hint bits that unlogged_files.sh relies on.
+# TOAST tables, which also sets the hint bits that unlogged_files.sh relies on. That takes COPY, because
+# the planner would run the functions in a table's index definitions with the superuser's rights.
 say_databases() {
 	if forks=$(cd "$FD_data_dir" && list_init_forks) 2>/dev/null; then
 		oids=0
@@ -50,23 +51,28 @@ select format(E'\\connect -reuse-previous=on "dbname=''%s'' connect_timeout=10"\
        $$set search_path = pg_catalog, pg_temp;
          select 'missing_extension=' || current_database() || '.' || extname from pg_extension
           where extname not in (select name from pg_available_extensions);
-         select format($q$select 'unlogged=' || jsonb_build_array(current_database(), t[1:20], cardinality(t), s[1:20])::text
-                            from array_remove(array[%s]::text[], '') t, array_remove(array[%s]::text[], '') s$q$,
-                       string_agg(test, ',' order by name) filter (where relkind <> 'S'),
-                       string_agg(test, ',' order by name) filter (where relkind = 'S'))
-           from (select relkind, name, format($q$case when %s then %L else '' end$q$, case
-                          when $$ || quote_literal(:'scope') || $$ = 'emptied'
-                            then ($$ || quote_literal(:'paths') || $$ = '' or path = any(string_to_array($$ || quote_literal(:'paths') || $$, ' ')))::text
-                          when size = 0 then 'false'
-                          when size > 2 ^ 20 or oid in (select relation from pg_locks where mode = 'AccessExclusiveLock') then 'true'
-                          when relkind = 'S' then format('pg_sequence_last_value(%s) is not null', oid)
-                          else format('exists (select from only %s)', name) end,
-                        case relkind when 't' then '' else name end) as test
-                   from (select oid, relkind, oid::regclass::text as name, pg_relation_filepath(oid) as path,
-                                (pg_stat_file(pg_relation_filepath(oid), true)).size
-                           from pg_class where relpersistence = 'u' and relkind in ('r', 'S', 't')
-                            and not pg_is_in_recovery()) relations) tests
-         having not pg_is_in_recovery() \gexec
+         begin;
+         select set_config('track_counts', 'on', true) where current_setting('track_counts') = 'off';
+         select format(case relkind when 'r' then 'copy %s to ''/dev/null'' (encoding sql_ascii)'
+                       else 'select from %s limit 1' end, oid::regclass)
+           from pg_class where relpersistence = 'u' and relkind in ('r', 't')
+            and not pg_is_in_recovery() and $$ || quote_literal(:'scope') || $$ <> 'emptied'
+            and oid not in (select relation from pg_locks where mode = 'AccessExclusiveLock' and relation is not null)
+            and (select sum((pg_stat_file(pg_relation_filepath(part), true)).size)
+                   from unnest(array[oid, reltoastrelid]) part) between 1 and 2 ^ 20 \gexec
+         select 'unlogged=' || jsonb_build_array(current_database(), t[1:20], cardinality(t), s[1:20])::text
+           from (select coalesce(array_agg(name order by name) filter (where relkind = 'r'), '{}') as t,
+                        coalesce(array_agg(name order by name) filter (where relkind = 'S'), '{}') as s
+                   from pg_class, concat(oid::regclass) name, pg_relation_filepath(oid) path
+                  where relpersistence = 'u' and relkind in ('r', 'S') and not pg_is_in_recovery() and case
+                        when $$ || quote_literal(:'scope') || $$ = 'emptied'
+                          then $$ || quote_literal(:'paths') || $$ = '' or path = any(string_to_array($$ || quote_literal(:'paths') || $$, ' '))
+                        when relpersistence <> 'u' or (pg_stat_file(path, true)).size = 0 then false
+                        when relkind <> 'S' then pg_stat_get_xact_numscans(oid) = 0 or pg_stat_get_xact_tuples_returned(oid) > 0
+                        when oid in (select relation from pg_locks where mode = 'AccessExclusiveLock') then true
+                        else pg_sequence_last_value(oid) is not null end) relations
+          where not pg_is_in_recovery();
+         rollback;
          select 'inspected=';$$
   from pg_database
  where datallowconn and datconnlimit <> -2 and datname !~ '[[:cntrl:]]' and (:'scope' = '' or :has_unlogged)

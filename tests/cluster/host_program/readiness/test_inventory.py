@@ -56,3 +56,24 @@ async def test_two_phase_slot_is_marked(installation, work_dir, running):
         server, "select pg_create_logical_replication_slot('xa', 'pgoutput', twophase => true)"
     )
     assert [item.two_phase for item in (await inventory_of(server)).objects] == [True]
+
+
+async def test_inspection_runs_no_function_of_a_tables_owner(installation, work_dir, running):
+    server = running(servers.start_primary(installation, work_dir, track_counts="off"))
+    postgres.sql(
+        server,
+        """
+        create role app; create schema app authorization app; set role app;
+        create table app.calls (role name);
+        create function app.note() returns int language sql
+          as 'insert into app.calls values (current_user) returning 1';
+        create function app.least() returns int immutable language plpgsql
+          as 'begin return app.note(); end';
+        create unlogged table app.jobs (id int);
+        create index on app.jobs (id) where id > app.least();
+        create unlogged table app.done as select 1; delete from app.done;
+        insert into app.jobs values (1); truncate app.calls
+        """,
+    )
+    assert [item.name for item in (await inventory_of(server)).objects] == ["app.jobs"]
+    assert postgres.sql(server, "select role from app.calls") == ""
