@@ -221,8 +221,8 @@ def _check_fence_limit(
 def _check_dead_man(name: str, cluster: models.Cluster) -> Iterator[Problem]:
     """Check the requirements of the dead-man switch, if it is a written fencing method.
 
-    It must be the last method, `stop` must be a method too, and at least two nodes must be eligible
-    for promotion. A single node is exempt, because its switch is simply not armed.
+    It must be the last method, and `stop` must be a method too. Without a standby that can be
+    promoted, it is simply not armed.
     """
     ladder = cluster.fencing.ladder if "ladder" in cluster.fencing.model_fields_set else []
     for number, rung in enumerate(ladder):
@@ -238,15 +238,6 @@ def _check_dead_man(name: str, cluster: models.Cluster) -> Iterator[Problem]:
                 " stop method, which does that over SSH"
             )
             yield at, f"{message}; write stop before it"
-        candidates = [
-            node for node, settings in cluster.nodes.items() if settings.priority != "never"
-        ]
-        if len(candidates) < 2 <= len(cluster.nodes):
-            message = (
-                "dead_man needs a standby that can be promoted, but every other node has priority:"
-                " never or 0"
-            )
-            yield at, f"{message}; write another priority, or remove dead_man"
         for unknown in sorted(set(rung.dead_man.standbys or []) - set(cluster.nodes)):
             choices = ", ".join(sorted(cluster.nodes))
             message = f"there is no node of that name (got {unknown!r}); write any of {choices}"

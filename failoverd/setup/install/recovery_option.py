@@ -63,7 +63,7 @@ def _with_switch(draft: Draft, ladder: Sequence[Any]) -> Draft:
     change = "add {dead_man: {}} at the end of fencing.ladder"
     try:
         return _edited(draft, with_additions(draft.text, keys), change)
-    except ConfigurationErrors:  # The switch needs `stop`, and a standby to promote.
+    except ConfigurationErrors:  # The switch needs `stop`.
         return draft
 
 

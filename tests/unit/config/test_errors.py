@@ -147,8 +147,6 @@ def ladder(rung):
          "ladder.1: dead_man must be last in the list"),
         (SHORT + ladder("{dead_man: {}}").replace("stop, ", ""),
          "ladder.0: dead_man cannot stop PostgreSQL on a reachable host"),
-        (SHORT.replace("12}", "12, priority: never}") + ladder("{dead_man: {}}"),
-         "ladder.1: dead_man needs a standby that can be promoted, but"),
         (SHORT + ladder("{agnt: {path: /a}}"), "ladder.1.agnt: unknown key; did you mean"),
         (SHORT + ladder("{agent: {pth: /a}}"), "pth: unknown key; did you mean path"),
         (SHORT + ladder("{agent: {path: a}}"),

@@ -20,3 +20,9 @@ def test_zero_priority_excludes_the_node(tmp_path, priority, is_excluded):
     file.write_text(TEXT % priority)
     cluster = load(file, check_files=False).clusters["main"]
     assert to_policy(cluster).nodes["pg2"].never is is_excluded
+
+
+def test_pair_with_zero_priority_may_keep_the_ladder_that_setup_wrote(tmp_path):
+    file = tmp_path / "config.yaml"
+    file.write_text(TEXT % 0 + "    fencing: {ladder: [stop, {dead_man: {ttl: 5s}}]}\n")
+    assert to_policy(load(file, check_files=False).clusters["main"]).nodes["pg2"].never

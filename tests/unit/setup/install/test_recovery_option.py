@@ -64,7 +64,6 @@ def test_written_values_stay(draft_of, is_wanted):
     [
         (f"{PAIR}    fencing: {{ladder: [stop, {AGENT}]}}\n", ["stop", "agent", "dead_man"]),
         (f"{PAIR}    fencing: {{ladder: [{AGENT}]}}\n", ["agent"]),
-        (PAIR.replace("b}", "b, priority: never}") + "    fencing: {ladder: [stop]}\n", ["stop"]),
     ],
 )
 def test_auto_recovery_adds_the_switch_to_a_written_ladder_that_allows_it(draft_of, text, expected):
