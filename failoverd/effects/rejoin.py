@@ -42,6 +42,8 @@ from failoverd.transport.inventory import parse_inventory
 from failoverd.transport.postgres import connect
 
 STATUS_LIMIT_S = 10.0
+AFTER_CHECKPOINT_S = 20.0
+"""The time for the inspection of the databases, which follows a switchover's checkpoint."""
 SOURCE_LIMIT_S = 40.0
 STREAMS_WITHIN_S = 60
 """How long a started standby may wait for WAL before a full copy is made instead.
@@ -526,7 +528,7 @@ async def checkpoint(effect: Checkpoint, context: EffectContext) -> Checkpointed
     until = Instant(context.monotonic() + limit_s)
     async with asyncio.TaskGroup() as tasks:
         request = tasks.create_task(
-            attempt.act_now("checkpoint_now", limit_s + STATUS_LIMIT_S, seconds=seconds)
+            attempt.act_now("checkpoint_now", limit_s + AFTER_CHECKPOINT_S, seconds=seconds)
         )
         if context.view.report(effect.node).announces_shutdown:
             await _show_handover(attempt, request)
@@ -540,7 +542,8 @@ async def checkpoint(effect: Checkpoint, context: EffectContext) -> Checkpointed
     if done.field("shutting_down"):
         until = Instant(context.monotonic() + SHUTDOWN_DRAIN_S)
     drained = await drain_logical_slots(attempt, until)
-    sentence = f"{effect.node} completed a checkpoint{note}{drained and f'; {drained}'}"
+    outcome = "did not complete" if done.field("incomplete") else "completed"
+    sentence = f"{effect.node} {outcome} a checkpoint{note}{drained and f'; {drained}'}"
     lacking = await secure_consumers(attempt, effect.successors, until, archives=bool(unarchived))
     sentence = "; ".join([sentence, *lacking.values()])
     inventory = parse_inventory(done.fields)

@@ -24,7 +24,7 @@ INSPECT_S, DESCRIBE_S = 20.0, 15.0
 CLEAN_STOP_S = 30
 """The minimum time that a rolling restart allows for a clean shutdown of a server.
 
-It is generous because the fallback, an immediate shutdown, empties the unlogged tables.
+An immediate shutdown follows, except on a primary that has yet to write its unlogged data.
 """
 
 CHECKS_S = 30.0

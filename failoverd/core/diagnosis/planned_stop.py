@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ControlState, NodeReport
-from failoverd.core.facts.unreplicated import Inventory
+from failoverd.core.facts.unreplicated import UNREAD, Inventory
 from failoverd.fast_replace import replace
 
 
@@ -13,14 +13,16 @@ def track_planned_stop(memory: Memory, primary: NodeReport) -> Memory:
 
     A host that goes silent does not end it, so a power-off after a clean stop is still planned.
     """
-    facts, stop = primary.current_host_facts, memory.planned_stop
+    facts, stop, inventory = primary.current_host_facts, memory.planned_stop, memory.inventory
     is_stopping = memory.shut_down_primary is not None or memory.shutting_down_since is not None
     if facts is not None and not facts.processes and facts.control_state is ControlState.SHUT_DOWN:
         is_stopping = is_stopping or not facts.unit_crashed
-        inventory = memory.inventory.with_files(facts.unlogged_files)
-        memory = memory if inventory == memory.inventory else replace(memory, inventory=inventory)
+        inventory = inventory.with_files(facts.unlogged_files)
     elif facts is not None and facts.processes and facts.postmaster_status == "stopping":
         is_stopping = True
+        if facts.unlogged_files != UNREAD:  # A hung disk must not hold up the failover.
+            inventory = inventory.with_files(facts.unlogged_files)
+    memory = memory if inventory == memory.inventory else replace(memory, inventory=inventory)
     if is_stopping:
         stop = stop or Inventory()
     elif facts is not None or primary.server is not None:

@@ -502,7 +502,7 @@ class HostFacts:
     has_disk_fault: bool = stored(False, added=True)
     """Whether a synced test write has failed or hung. It is tried while the primary is stalled."""
     unlogged_files: tuple[str, ...] | None = stored(None, added=True)
-    """The files that hold unlogged data. Only a primary that is down is searched for them."""
+    """The files that hold unlogged data. Only a primary that stops or is down is searched."""
     unarchived_from: Lsn | None = stored(None, added=True)
     """Where the WAL begins that a primary has not archived, once it has been shut down."""
 

@@ -343,15 +343,16 @@ def after_preparation(
     diagnosis = diagnose(machine.view, machine.memory, policy)
     may_go_on = diagnosis in FINE or (state.incident.is_host_shutdown and diagnosis in SLOW)
     match event:
-        case Replied(effect=Checkpoint(), result=Checkpointed(lacking_wal=lacking)):
-            inspected = _after_inspection(state, dict(lacking), machine, policy)
+        case Replied(effect=Checkpoint(), result=EffectFailed() as failed) if (
+            not state.incident.is_host_shutdown
+        ):
+            return _abort(state, f"the checkpoint failed: {failed.evidence.sentence}")
+        case Replied(effect=Checkpoint(), result=result):
+            lacking = dict(result.lacking_wal) if isinstance(result, Checkpointed) else {}
+            inspected = _after_inspection(state, lacking, machine, policy)
             if isinstance(inspected, states.Reverting):
                 return inspected
             state = inspected
-        case Replied(effect=Checkpoint()) if state.incident.is_host_shutdown:
-            state = replace(state, preparation=states.Preparation.PAUSE)
-        case Replied(effect=Checkpoint(), result=EffectFailed() as failed):
-            return _abort(state, f"the checkpoint failed: {failed.evidence.sentence}")
         case Replied(effect=CloseTarget(target=target) as effect, result=result):
             if why := why_not_paused(effect, result, machine):
                 return replace(_abort(state, why), has_pause_failed=True)

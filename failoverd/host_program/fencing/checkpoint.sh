@@ -13,13 +13,15 @@ verb_checkpoint_now() {
 	output=$(if say_free_space | grep -q -E '=[0-9]{1,7}$'; then echo select; else echo checkpoint; fi | sql "$FD_seconds")
 	checkpoint_status=$?
 	! has_note "$GATE/checkpoint" || rm -f "$GATE/checkpoint"
-	[ "$checkpoint_status" = 0 ] ||
-		not_done not_done "the checkpoint did not complete within $FD_seconds s: $(complaint "$output")"
+	# A shutdown's switchover goes on without the checkpoint, so it still needs the inspection.
 	if is_host_shutting_down; then
+		[ "$checkpoint_status" = 0 ] || say incomplete yes
 		say_databases 15 unlogged
 		say unarchived "$(count_unarchived)" shutting_down yes
 		finish 0 made ""
 	fi
+	[ "$checkpoint_status" = 0 ] ||
+		not_done not_done "the checkpoint did not complete within $FD_seconds s: $(complaint "$output")"
 	least=$(count_unarchived) left=$least
 	read_now
 	patience=$((NOW + 1500))

@@ -204,7 +204,10 @@ verb_status() {
 	facts
 	say_own_timeline
 	[ -n "$PROCESSES" ] || say_if_half_overwritten
-	[ "$PROCESSES$CONTROL_STATE:$GUARD" != 'shut down:none' ] || say_unlogged_files 2
+	case $GUARD:${PROCESSES:+$PID_FILE_STATUS}:$CONTROL_STATE in
+	'none::shut down') say_unlogged_files 2 ;;
+	none:stopping:*) say_unlogged_files 0.5 ;;
+	esac
 	[ "$CONTROL_STATE" != 'shut down' ] || say_oldest_segment unarchived_from "$DATA/pg_wal/archive_status" .ready
 	[ "$CONTROL_STATE:$GUARD:$FD_explain_stall" != 'in archive recovery:none:' ] || say_oldest_wal
 	say_if_archive

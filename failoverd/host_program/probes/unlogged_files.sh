@@ -1,4 +1,5 @@
-# Find the unlogged relations that hold data in the files of a stopped server. Changes nothing.
+# Find the unlogged relations that hold data in the files of a server that stops or has stopped.
+# Changes nothing.
 #
 # Only an unlogged relation has an init fork, which replaces its main fork on a promotion. Source:
 # PostgreSQL documentation, "The Initialization Fork" and "Database Page Layout".
@@ -28,7 +29,7 @@ search_unlogged_files() {
 		# The init fork of a table is empty, unlike that of an index or a sequence.
 		if [ -s "$fork" ]; then fork_pairs="$fork_pairs $fork ${fork%_init}"; else tables="$tables ${fork%_init}"; fi
 	done
-	# After a crash, the files lack the changes that were only in memory.
+	# Without a shutdown checkpoint, the files lack the changes that were only in memory.
 	if [ "$CONTROL_STATE" = 'shut down' ]; then is_flushed=1; else is_flushed=0; fi
 	[ -z "$fork_pairs" ] || sequences=$(list_used_sequences) || return
 	if [ -n "$tables" ] && [ "$is_flushed" = 1 ] && have_no_rows; then tables=''; fi

@@ -106,13 +106,23 @@ verb_stop_and_start() {
 	[ "$FD_mode" = primary ] || check_standby_limits
 	mkdir -p "$HOST_STATE" 2>/dev/null
 	rm -f "$last_restart"
-	[ -z "$PROCESSES" ] || stop_fast || stop_immediately || not_done not_stopped "the server did not stop"
+	[ -z "$PROCESSES" ] || stop_fast || await_unlogged_data || stop_immediately || is_empty ||
+		not_done not_stopped "the server did not stop"
 	write_state_note "$last_restart" "$FD_since" # without it, a repeated call restarts the server again
 	note_log
 	if [ "$FD_mode" = primary ]; then permit_or_finish; else avoid_faulty_archive; fi
 	exec 9<&- # a fence must not wait for the start
 	start_and_finish
 }
+
+# An immediate shutdown empties the unlogged relations, which only the shutdown checkpoint writes. So a
+# primary that has any gets an hour for it, as in Debian's unit. Succeed if the server has stopped.
+await_unlogged_data() {
+	[ "$FD_mode" = primary ] && [ -n "$(say_unlogged_files 5 | sed 's/^unlogged_files=//')" ] || return 1
+	wait_for 360000 0.5 has_ended_shutdown_checkpoint && wait_for 500 0.1 is_empty
+}
+
+has_ended_shutdown_checkpoint() { is_empty || (read_control && [ "$CONTROL_STATE" = 'shut down' ]) >/dev/null; }
 
 # Make a standby retry its replication connection now instead of after wal_retrieve_retry_interval.
 # A reload wakes its startup process. That is harmless at any time, so it needs no epoch. Source:

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
+import signal
+import threading
+
 import pytest
 
 from tests.lab.harness.clusters.installed import InstalledCluster
@@ -38,6 +43,51 @@ def test_reboot_of_the_primary_keeps_the_rows_of_an_unlogged_table(lab):
 
     assert cluster.primary.sql(COUNT) == "1000"
     assert not has_loss(cluster)
+
+
+def delay_checkpoints(server, seconds):
+    """Suspend the checkpointer for a while, which stands for a slow disk."""
+    [checkpointer] = [p for p in server.processes() if "checkpointer" in p.command]
+    os.kill(checkpointer.outer_pid, signal.SIGSTOP)
+
+    def resume():
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(checkpointer.outer_pid, signal.SIGCONT)
+
+    timer = threading.Timer(seconds, resume)
+    timer.start()
+    return timer
+
+
+def test_reboot_keeps_unlogged_rows_although_its_checkpoint_times_out(lab):
+    settings = {"switchover": {"checkpoint": "3s"}}
+    cluster = InstalledCluster.build(
+        lab, keeper=True, setup_options=WITHOUT_SWITCH, settings=settings
+    )
+    pg1 = cluster.primary
+    pg1.sql(UNLOGGED)
+    delay_checkpoints(pg1, 25)
+
+    cluster.reboot(pg1)
+    cluster.wait_until_recovered()
+
+    assert cluster.primary.sql(COUNT) == "1000"
+
+
+def test_slow_stop_is_not_interrupted_for_a_failover_that_loses_unlogged_rows(lab):
+    cluster = planned(lab, rate=20, detection={"recovery_limit": "8s"})
+    pg1 = cluster.pg1
+    can_switch_over(cluster)
+    pg1.sql(UNLOGGED)  # No check has seen this table.
+    delay = delay_checkpoints(pg1, 25)
+
+    pg1.pg_ctl("stop", "-m", "fast", "-W")
+    delay.join()
+
+    assert cluster.failovers_begun() == 0
+    lab.monitor.wait_until(lambda: not pg1.processes("postgres"), 60, "the shutdown has ended")
+    pg1.start()
+    assert pg1.sql(COUNT) == "1000"
 
 
 def test_drill_keeps_a_logical_slot_or_refuses(lab):

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
+import signal
+import subprocess
+
 import pytest
 
 from failoverd.demo import postgres
 from failoverd.transport.inventory import parse_inventory
 from tests.cluster.harness import servers
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long
 
@@ -76,3 +82,43 @@ async def test_database_without_unlogged_relations_is_skipped(installation, work
     assert len(answer.fields["inspected"]) == 1
     postgres.sql(server, "alter database staging allow_connections false")
     assert await names(server) == {"staging"}
+
+
+@contextlib.contextmanager
+def slow_shutdown(server, seconds):
+    """Keep one session from ending, and thereby a fast shutdown from writing its checkpoint."""
+    started = server.directory / "lingers"
+    statement = f"copy (select) to program 'trap \"\" TERM INT; touch {started}; sleep {seconds}'"
+    conninfo = f"host={server.socket_dir} port={server.port} user=postgres"
+    command = [server.binaries.directory / "psql", "-Xq", conninfo, "-c", statement]
+    with subprocess.Popen(command, stderr=subprocess.DEVNULL, env=postgres.clean_environment()):
+        wait_until(started.exists, 30, "the session lingers")
+        yield
+
+
+async def test_files_are_reported_during_a_slow_shutdown(installation, work_dir, running):
+    server = running(servers.start_primary(installation, work_dir))
+    postgres.sql(server, "create unlogged table staging as select 1")
+    path = postgres.sql(server, "select pg_relation_filepath('staging')")
+    client = servers.host_client(server)
+    assert (await client.facts()).unlogged_files is None
+    with slow_shutdown(server, 8):
+        postmaster = (await client.facts()).postmaster_pid
+        os.kill(postmaster, signal.SIGINT)
+        facts = await client.facts()
+    assert (facts.postmaster_status, facts.unlogged_files) == ("stopping", (path,))
+
+
+@pytest.mark.parametrize("rows", [1, 0])
+async def test_restart_interrupts_a_slow_shutdown_only_without_unlogged_rows(
+    installation, work_dir, running, rows
+):
+    server = running(servers.start_primary(installation, work_dir))
+    postgres.sql(server, f"create unlogged table staging as select generate_series(1, {rows})")
+    with slow_shutdown(server, 6):
+        answer = await servers.host_client(server).act(
+            "stop_and_start", mode="primary", since="1", fast_seconds="1"
+        )
+    assert answer.done
+    assert postgres.sql(server, "select count(*) from staging") == str(rows)
+    assert ("immediate shutdown request" in server.log.read_text()) != bool(rows)

@@ -83,6 +83,21 @@ async def test_daemons_checkpoint_is_noted_only_while_it_runs(primary, gate):
         assert not has_note("checkpoint")
 
 
+@pytest.mark.campaign
+async def test_databases_are_inspected_although_the_checkpoint_times_out(primary, gate):
+    postgres.sql(primary, "create unlogged table staging as select 1")
+    checkpointer = int(postgres.sql(primary, CHECKPOINTER))
+    with gate.spawn("--shutdown"):
+        wait_until(lambda: postgres.sql(primary, ANNOUNCED), "the shutdown is announced")
+        os.kill(checkpointer, signal.SIGSTOP)
+        try:
+            answer = await host_client(primary).act("checkpoint_now", seconds="1")
+        finally:
+            os.kill(checkpointer, signal.SIGCONT)
+    assert (answer.done, answer.field("incomplete")) == (True, "yes")
+    assert "public.staging" in answer.field("unlogged")
+
+
 def change_script(gate, old, new):
     script = Path(gate.command[0])
     assert old in script.read_text()

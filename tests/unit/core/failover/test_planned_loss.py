@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.commands.rolling_restart import plan_restart
-from failoverd.core.facts.cluster import ControlState, GateState, Slot, SlotSettings
+from failoverd.core.facts.cluster import ControlState, GateState, Outcome, Slot, SlotSettings
 from failoverd.core.facts.evidence import WalEnd
 from failoverd.core.facts.unreplicated import UNREAD, Inventory, Unreplicated, UnreplicatedKind
 from failoverd.core.facts.values import Lsn, Timeline
@@ -26,6 +26,7 @@ from failoverd.core.state.rolling_restart import RestartRequest
 from failoverd.core.state.states import Blocked, Fencing, Reverting
 from failoverd.observability.incident_report import markdown
 from tests.support.builders import (
+    FAILED,
     HERE,
     PAIR,
     PG2,
@@ -36,6 +37,7 @@ from tests.support.builders import (
     dead,
     gone,
     healthy,
+    says,
     streaming,
     watching,
 )
@@ -164,6 +166,22 @@ def test_shutdown_is_aborted_once_for_a_loss(result):
     assert isinstance(daemon.state, Reverting)
     assert not lasting(daemon, LEAVING, streaming()).asked(Checkpoint)
     assert isinstance(lasting(daemon, gone(), cut_off()).state, Blocked)
+
+
+def test_shutdown_whose_checkpoint_fails_keeps_the_rows_that_are_known():
+    daemon = knowing(watching(READY), ROWS).sees(LEAVING, streaming())
+    assert isinstance(daemon.answered(Checkpoint, FAILED).state, Reverting)
+
+
+@pytest.mark.parametrize(("files", "state"), [(FILES, Blocked), ((), Fencing), (UNREAD, Fencing)])
+def test_endless_shutdown_is_interrupted_unless_its_files_hold_rows(files, state):
+    def stopping(name, at):
+        report = says(Outcome.SHUTTING_DOWN)(name, at)
+        facts = replace(report.host.facts, postmaster_status="stopping", unlogged_files=files)
+        return replace(report, host=replace(report.host, facts=facts))
+
+    daemon = watching(replace(READY, recovery_limit_s=4.0))
+    assert isinstance(lasting(daemon, stopping, cut_off()).state, state)
 
 
 def test_shutdown_ignores_rows_that_are_gone_by_its_checkpoint():
