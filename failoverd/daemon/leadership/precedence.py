@@ -91,7 +91,9 @@ class Precedence(Leadership):
     async def _await_turn(self, sessions: dict[NodeName, SqlSession]) -> None:
         """Return once no daemon that goes first has run a query for a while."""
         blocked_at, quiet_s, last_query = clock.monotonic(), LEFTOVER_S, dict[NodeName, str]()
-        while clock.monotonic() - blocked_at < quiet_s:
+        rows: Mapping[NodeName, Mapping[str, Any]] = {}
+        # A daemon that polls seldom is listed for longer than LEFTOVER_S after each query.
+        while clock.monotonic() - blocked_at < quiet_s or any(r["address"] for r in rows.values()):
             await asyncio.sleep(INTERVAL_S)
             nodes = list(self._addresses)
             answers = await asyncio.gather(*(self._ask(node, sessions) for node in nodes))
