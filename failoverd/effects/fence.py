@@ -75,8 +75,9 @@ def _as_owner(node: Node, argv: Sequence[str]) -> str:
 
 def _stop_command(node: Node) -> str:
     arguments = node.arguments
-    if arguments.get("stop_command"):
-        return _as_owner(node, arguments["stop_command"].split("\n"))
+    # The advice is public, and the arguments of a `stop_command` may contain a password.
+    if arguments.get("stop_command") and "\n" not in arguments["stop_command"]:
+        return _as_owner(node, [arguments["stop_command"]])
     if arguments.get("service"):
         return shlex.join(["sudo", "systemctl", "stop", arguments["service"]])
     if arguments.get("debian_cluster"):

@@ -334,7 +334,7 @@ class Call:
     @property
     def told(self) -> str:
         shown = (
-            f"{key}={value.replace(chr(10), ' ')}"
+            f"{key}={_shown_value(key, value)}"
             for key, value in sorted(self.arguments.items())
             if value and not _is_secret(key) and not key.endswith("_seconds")
         )
@@ -390,6 +390,12 @@ def _readable(line: str) -> str:
         return base64.b64decode(line.removeprefix(_LOG_LINE_PREFIX)).decode(errors="replace")
     except ValueError:
         return line
+
+
+def _shown_value(key: str, value: str) -> str:
+    """Return a value on one line. An operator's command may have a password as an argument."""
+    words = value.split("\n")
+    return words[0] if key.endswith("_command") else " ".join(words)
 
 
 def _is_secret(key: str) -> bool:

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import os
 import re
 import signal
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from failoverd.core.facts.cluster import Outcome
+from failoverd.durable_file import create_directory, write_file
 from failoverd.text import shortened, visible
 from failoverd.transport.error_outcomes import Failure
 from failoverd.transport.host import Host
@@ -43,17 +45,51 @@ class FinishedProgram:
     It is None if the program timed out or could not be started.
     """
     output: str
-
-    @property
-    def ending(self) -> str:
-        status = self.exit_status
-        return "did not finish" if status is None else f"exited with status {status}"
+    output_file: Path | None = None
+    """Where the daemon keeps the output of a program that has failed."""
 
     @property
     def failure(self) -> str:
-        """How the program ended, with only its last line, because the status is public."""
+        """How the program ended. The daemon's messages are public, so they only name the file."""
+        if self.exit_status is None:
+            return f"did not finish: {self.output}"
+        if self.output_file is not None:
+            return f"exited with status {self.exit_status}; its output is in {self.output_file}"
         last_line = self.output.rpartition("\n")[2]
-        return f"{self.ending}: {last_line or 'no output'}"
+        return f"exited with status {self.exit_status}: {last_line or 'no output'}"
+
+
+class FailedOutputs:
+    """Keeps what each program printed when it last failed, because that may contain a secret."""
+
+    def __init__(self) -> None:
+        self._directory: Path | None = None
+        self._submit: Callable[[Callable[[], None]], object] = lambda work: work()
+        self._latest: dict[Path, str] = {}
+
+    def keep_in(self, directory: Path, submit: Callable[[Callable[[], None]], object]) -> None:
+        """Write the files in the background, so that a hanging disk delays no failover."""
+        self._directory, self._submit = directory, submit
+
+    def keep(self, argv: Sequence[str], output: str) -> Path | None:
+        """Return the file that gets the output, or None in a command that shows it to its user."""
+        if self._directory is None or not output:
+            return None
+        file = self._directory / f"{Path(argv[0]).name}.txt"
+        if self._latest.get(file) != output:
+            self._latest[file] = output
+            self._submit(functools.partial(self._write, file, output))
+        return file
+
+    def _write(self, file: Path, output: str) -> None:
+        try:
+            create_directory(file.parent)
+            write_file(file, f"{output}\n")
+        except OSError:
+            self._latest.pop(file, None)
+
+
+FAILED_OUTPUTS = FailedOutputs()
 
 
 async def run_program(
@@ -86,7 +122,9 @@ async def run_program(
     for secret in sorted([*hidden, *map(_value_of, argv[1:])], key=len, reverse=True):
         if len(secret) >= SHORTEST_SECRET:
             output = output.replace(secret, "***")
-    return FinishedProgram(process.returncode, shortened(visible(output).strip(), OUTPUT_LIMIT))
+    output = shortened(visible(output).strip(), OUTPUT_LIMIT)
+    file = FAILED_OUTPUTS.keep(argv, output) if process.returncode else None
+    return FinishedProgram(process.returncode, output, file)
 
 
 def _value_of(argument: str) -> str:

@@ -70,8 +70,10 @@ def start_server(node: str, arguments: Mapping[str, str], unit: str, note: str =
 
     `arguments` are the host program's arguments for the server, and `unit` is its systemd unit.
     """
+    if "\n" in arguments.get("start_command", ""):  # Its arguments may contain a password.
+        return here(f"run postgres.start_command on {node}, as the data directory's owner", note)
     if arguments.get("start_command"):
-        return as_postgres(node, shlex.join(arguments["start_command"].split("\n")), note)
+        return as_postgres(node, shell_word(arguments["start_command"]), note)
     if unit or arguments.get("service"):
         return as_root(node, f"systemctl start {shell_word(unit or arguments['service'])}", note)
     if arguments.get("debian_cluster"):
@@ -119,18 +121,20 @@ def allow_local_superuser(node: str, arguments: Mapping[str, str]) -> Fix:
     return for_rule(rule, as_postgres(node, command, note))
 
 
-_PROGRAM_PATHS = "/usr/local/libexec/failoverd-host /opt/failoverd/failoverd-host ~/failoverd-host"
+_USUAL_PROGRAM = "/usr/local/libexec/failoverd-host"
+_PROGRAM_PATHS = f"{_USUAL_PROGRAM} /opt/failoverd/failoverd-host ~/failoverd-host"
 """The paths where `failoverd setup` may have installed the host program."""
 
 
 def authorize_key(node: str, user: str, public_key: str) -> Fix:
     """Return a command that adds failoverd's SSH key to a user's authorized_keys.
 
-    If failoverd's host program is installed there, the key may run only that program.
+    The key may run only the host program. If that is missing, the next `check` says so.
     """
     script = (
-        f"options=restrict; for program in {_PROGRAM_PATHS}; do"
-        r' [ ! -e "$program" ] || options="restrict,command=\"$program\""; done;'
+        f"program={_USUAL_PROGRAM}; for path in {_PROGRAM_PATHS}; do"
+        ' [ ! -e "$path" ] || program=$path; done;'
+        r' options="restrict,command=\"$program\"";'
         f' umask 077; mkdir -p ~/.ssh; echo "$options" {shell_word(public_key)}'
         " >> ~/.ssh/authorized_keys"
     )

@@ -12,7 +12,7 @@ import aiohttp
 from failoverd.config.certificates import verifying_context
 from failoverd.config.daemon_section import Notify, Webhook
 from failoverd.config.files import SecretMissing, reveal
-from failoverd.text import on_one_line, visible
+from failoverd.text import visible
 from failoverd.transport.local import run_program
 
 OK = range(200, 300)
@@ -62,7 +62,7 @@ async def post_webhook(webhook: Webhook, body: bytes) -> None:
         raise NotTold(f"it returned HTTP {response.status}", reached=True)
 
 
-MAX_OUTPUT_CHARS = 200
+MAX_REASON_CHARS = 250
 
 
 async def send(receiver: Notify, document: dict[str, object]) -> None:
@@ -83,5 +83,5 @@ async def send(receiver: Notify, document: dict[str, object]) -> None:
         command.argv, timeout_s=command.timeout, stdin=body, environment=variables
     )
     if done.exit_status != 0:
-        reason = f"it {done.ending}: {on_one_line(done.output)[:MAX_OUTPUT_CHARS]}"
+        reason = f"it {done.failure}"[:MAX_REASON_CHARS]
         raise NotTold(reason, reached=done.exit_status is not None)

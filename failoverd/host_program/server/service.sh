@@ -45,7 +45,12 @@ run_command() {
 	# shellcheck disable=SC2086 # may be empty
 	timeout -k 1 "$seconds" $away "$@" >>"$output_file" 2>&1 </dev/null 9<&-
 	ended=$?
-	[ "$ended" = 0 ] || MESSAGE="$1 exited with status $ended: $(tail -n 1 "$output_file" 2>/dev/null)"
+	# The message is public, and the operator's own command may print a password.
+	case $ended:$1:$output_file in
+	0:*) ;;
+	*:pg_ctlcluster:* | *:/dev/null) MESSAGE="$1 exited with status $ended: $(tail -n 1 "$output_file" 2>/dev/null)" ;;
+	*) MESSAGE="$1 exited with status $ended; its output is in $output_file on that host" ;;
+	esac
 	return "$ended"
 }
 

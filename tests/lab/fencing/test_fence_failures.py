@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import shutil
 import signal
 from collections.abc import Callable, Iterator
@@ -244,10 +245,11 @@ def test_failing_fence_command_blocks_and_its_output_is_reported(lab):
     cluster = QuickCluster.build(lab, rate=50, fencing={"ladder": ["stop", rung]}, dead_man=False)
     lab.link_down(cluster.pg1)
     status = lab.monitor.wait_for_state("blocked", 60)
-    assert (
-        "command: the command /etc/failoverd/off exited with status 3: no route to pdu7"
-        in (status["blocked"]["why"])
-    )
+    failure = "command: the command /etc/failoverd/off exited with status 3; its output is in "
+    assert failure in status["blocked"]["why"]
+    assert "pdu7" not in str(status)
+    file = re.search(r"\S+/output/off.txt", status["blocked"]["why"])[0]
+    assert lab.monitor.run(["cat", file]).stdout == "no route to pdu7\n"
     assert cluster.pg2.in_recovery
 
 

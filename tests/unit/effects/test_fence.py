@@ -69,7 +69,8 @@ def test_slow_fence_command_is_cancelled_while_the_dead_man_proof_still_holds(mo
         ("", "/usr/bin/pg_ctl -D /data stop -m immediate"),
         ("      service: postgresql-17", "sudo systemctl stop postgresql-17"),
         ("      debian_cluster: 15/main", "pg_ctlcluster 15 main stop -m immediate"),
-        ("      stop_command: [/opt/pg, stop, it now]", "/opt/pg stop 'it now'"),
+        ("      stop_command: [/opt/stop it]", "'/opt/stop it'"),
+        ("      stop_command: [/opt/pg, -p, s3cret]", "/usr/bin/pg_ctl -D /data stop -m immediate"),
         (
             "      become: sudo -n -u postgres",
             "sudo -n -u postgres /usr/bin/pg_ctl -D /data stop -m immediate",

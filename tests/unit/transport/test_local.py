@@ -7,6 +7,7 @@ import tracemalloc
 
 import pytest
 
+from failoverd.transport import local
 from failoverd.transport.local import OUTPUT_LIMIT, run_program
 
 
@@ -67,3 +68,12 @@ async def test_arguments_are_masked_in_the_output(argument):
     result = await run_program(("sh", "-c", script, "sh", argument), timeout_s=20)
     assert "s3cret" not in result.output
     assert result.failure == "exited with status 1: *** was refused"
+
+
+async def test_daemon_keeps_a_failing_programs_output_in_a_private_file(tmp_path, monkeypatch):
+    monkeypatch.setattr(local, "FAILED_OUTPUTS", local.FailedOutputs())
+    local.FAILED_OUTPUTS.keep_in(tmp_path / "output", lambda work: work())
+    result = await run_program(("sh", "-c", "echo s3c''ret was refused; exit 1"), timeout_s=20)
+    file = tmp_path / "output/sh.txt"
+    assert result.failure == f"exited with status 1; its output is in {file}"
+    assert (file.read_text(), file.stat().st_mode & 0o777) == ("s3cret was refused\n", 0o600)

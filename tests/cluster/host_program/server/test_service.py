@@ -1,10 +1,12 @@
 """Starting and stopping a server in various states, with and without custom commands."""
 
 import os
+import re
 import shlex
 import signal
 import subprocess
 import time
+from pathlib import Path
 
 import pytest
 
@@ -149,12 +151,14 @@ async def test_stop_command_is_not_run_for_a_crashed_server(primary):
     assert not (primary.directory / "ran").exists()
 
 
-async def test_failed_start_command_is_reported_with_its_output(primary):
+async def test_arguments_and_output_of_a_failed_start_command_stay_on_the_host(primary):
     postgres.stop(primary)
     start = script(primary, "start", "echo no such container >&2; exit 3")
-    answer = await host_client(primary).act("start", start_command=start)
+    answer = await host_client(primary).act("start", start_command=f"{start}\n--key=s3cret")
     assert (answer.exit_status, answer.field("verdict")) == (11, "not_started")
-    assert answer.field("reason").endswith("/start exited with status 3: no such container")
+    assert not any(text in repr(answer) for text in ("s3cret", "no such container"))
+    file = re.search(r"/start exited with status 3; its output is in (\S+)", answer.field("reason"))
+    assert "no such container" in Path(file[1]).read_text()  # noqa: ASYNC240
 
 
 async def test_hung_start_command_is_killed_at_its_timeout(primary):

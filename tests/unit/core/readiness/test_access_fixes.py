@@ -70,7 +70,7 @@ def test_sudo_fixes_escape_names_and_do_not_overwrite_each_other(tmp_path):
 
 
 @pytest.mark.parametrize("is_installed", [True, False])
-def test_key_fix_restricts_the_key_to_the_installed_program(tmp_path, is_installed):
+def test_key_fix_restricts_the_key_even_without_the_host_program(tmp_path, is_installed):
     rejected = readiness.known_as(readiness.no_host(PG1, Outcome.MISCONFIGURED, "no login"))
     *su, script = shlex.split(fix_of("ssh_login", rejected).command)
     assert su == ["su", "postgres", "-s", "/bin/sh", "-c"]
@@ -78,7 +78,7 @@ def test_key_fix_restricts_the_key_to_the_installed_program(tmp_path, is_install
     if is_installed:
         program.parent.mkdir(parents=True)
         program.touch()
-    script = script.replace(" /usr/", f" {tmp_path}/usr/").replace(" /opt/", f" {tmp_path}/opt/")
+    script = script.replace("/usr/", f"{tmp_path}/usr/").replace("/opt/", f"{tmp_path}/opt/")
     subprocess.run(["sh", "-ec", script], env={"HOME": str(tmp_path), "PATH": PATH}, check=True)
-    options = f'restrict,command="{program}"' if is_installed else "restrict"
+    options = f'restrict,command="{program}"'
     assert (tmp_path / ".ssh/authorized_keys").read_text() == f"{options} ssh-ed25519 AAAA\n"
