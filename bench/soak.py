@@ -255,7 +255,7 @@ def _make_quick(config: Path, pair: pairs.Pair, interval: str) -> None:
     secret.touch(mode=0o600)
     secret.write_text(pair.passwords[pairs.REPLICATOR] + "\n")
     document = yaml.safe_load(config.read_text())
-    replication = {"user": pairs.REPLICATOR, "password_file": str(secret)}
+    replication = {"user": pairs.REPLICATOR, "password_file": str(secret), "sslmode": "disable"}
     document["clusters"][CLUSTER] |= {**QUICK, "replication": replication}
     document["clusters"][CLUSTER]["detection"] |= {"interval": interval, "fresh_interval": interval}
     document["daemon"]["journal_size"] = f"{JOURNAL_MB}MB"

@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from failoverd import clock
+from failoverd.config.encryption import stored_stage
 from failoverd.config.models import Cluster, Configuration
 from failoverd.config.policy import (
     certificate_files,
@@ -70,7 +71,8 @@ async def survey_without_daemon(name: str, configuration: Configuration) -> Surv
 
     cluster = in_effect(ClusterView({}))
     policy, timing = to_policy(cluster, own), failover_timing(cluster)
-    nodes, redirects = nodes_of(name, cluster), redirect_targets(cluster)
+    stage = stored_stage(name, cluster, own)
+    nodes, redirects = nodes_of(name, cluster, stage=stage), redirect_targets(cluster, stage)
     findings = ReadinessFindings()
     try:
         async with asyncio.TaskGroup() as group:
@@ -94,7 +96,7 @@ async def survey_without_daemon(name: str, configuration: Configuration) -> Surv
         context = replace(context, targets=redirects, cluster=name)
         async with asyncio.TaskGroup() as group:
             targets = [group.create_task(look_at(key, context)) for key in redirects]
-            application = application_of(cluster)
+            application = application_of(cluster, stage)
             clients = group.create_task(probe_end_to_end(machine, policy, application, context))
     finally:
         await asyncio.gather(
@@ -134,7 +136,8 @@ async def hanging_primaries(
 
 async def _hanging_primary(name: str, configuration: Configuration) -> NodeReport | None:
     cluster = configuration.clusters[name]
-    nodes = nodes_of(name, with_installations(cluster, await find_installations(name, cluster)))
+    cluster = with_installations(cluster, await find_installations(name, cluster))
+    nodes = nodes_of(name, cluster, stage=stored_stage(name, cluster, configuration.daemon))
     try:
         probes = (_probe_node(*item, commits_may_wait=True) for item in nodes.items())
         view = ClusterView({report.name: report for report in await asyncio.gather(*probes)})

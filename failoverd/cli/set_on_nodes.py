@@ -10,6 +10,7 @@ from failoverd.changes import add_detail
 from failoverd.cli.context import Context, fail, say_unchanged
 from failoverd.cli.rolling_restart_program import log_in, ssh_targets
 from failoverd.cli.rolling_restart_progress import is_active
+from failoverd.config.encryption import login_sections, sslmode_in_effect, stored_stage
 from failoverd.config.policy import node_settings
 from failoverd.core.state.jobs import Job
 from failoverd.observability.documents import NodeStatus, Status
@@ -21,6 +22,7 @@ from failoverd.setup.settings.set_settings import (
     Running,
     Server,
     preview,
+    why_locked_out,
     why_no_restart_order,
     write_everywhere,
 )
@@ -41,6 +43,7 @@ def set_on_nodes(
             known = {name for server in previews.values() for name in (*server.old, *server.new)}
             if unknown := [c.name for c in changes if c.name not in known and "." not in c.name]:
                 fail(f"refused: there is no setting {listed(unknown)}")
+            _refuse_lockout(obj, previews)
             if reason := why_no_restart_order(previews, primary, changes):
                 fail(f"refused: {reason}.")
             is_lowered = any(
@@ -78,6 +81,19 @@ def set_on_nodes(
     if unconfirmed:
         raise SystemExit(1)
     return any(server.needs_restart(c.name) for server in previews.values() for c in changes)
+
+
+def _refuse_lockout(obj: Context, previews: Mapping[str, Preview]) -> None:
+    """Exit if failoverd could no longer log in to a server after the change."""
+    configuration = obj.configuration(check_files=False)
+    cluster = configuration.clusters[obj.cluster]
+    stage = stored_stage(obj.cluster, cluster, configuration.daemon)
+    sslmodes = {sslmode_in_effect(section, stage) for section in login_sections(cluster)}
+    for node, server in previews.items():
+        if reason := why_locked_out(server, sslmodes):
+            fail(
+                f"refused: this would lock failoverd out of {node}: {reason}.\nNothing was changed."
+            )
 
 
 def _settled_status(obj: Context) -> tuple[Status, str]:

@@ -7,7 +7,7 @@ Error messages never quote the string, because it may contain a password. Source
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from failoverd.config.conninfo import NotUnderstood, parse_conninfo
@@ -54,6 +54,7 @@ class ConnectionString:
     options: str = ""
     skips_standbys: bool = False
     """Whether `target_session_attrs` makes the client try the next host if it finds a standby."""
+    has_sslmode: bool = field(default=False, compare=False)
 
 
 def parse_connection_string(text: str) -> ConnectionString:
@@ -108,6 +109,7 @@ def parse_connection_string(text: str) -> ConnectionString:
         sslkey=_path(values.get("sslkey")),
         options=values.get("options", ""),
         skips_standbys=wanted != "any",
+        has_sslmode=uses_system_cas or bool(values.get("sslmode")),
     )
 
 

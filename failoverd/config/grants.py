@@ -178,8 +178,15 @@ def replication_grants(user: str, *, password: str | None = None, exists: bool =
     return "\n".join([*lines, "COMMIT;"])
 
 
-def has_password(stored: str, password: str) -> bool:
-    """Return whether the stored SCRAM verifier matches the password. MD5 never matches."""
+def is_md5(stored: str) -> bool:
+    return stored.startswith("md5")
+
+
+def has_password(stored: str, password: str, role: str = "") -> bool:
+    """Return whether the stored secret matches the password. An MD5 hash includes the role."""
+    if is_md5(stored):
+        text = f"{password}{role}".encode(errors="surrogateescape")
+        return stored == f"md5{hashlib.md5(text, usedforsecurity=False).hexdigest()}"
     if _VERIFIER.fullmatch(stored) is None:
         return False
     iterations, _, salt = stored.split("$")[1].partition(":")

@@ -126,7 +126,7 @@ class Sql(Section):
     sslmode: SslMode = "channel-binding"
     """`channel-binding`, or one of libpq's modes (docs/security.md#connections-to-postgresql).
 
-    If omitted, it acts as `prefer` until `failoverd setup` has turned on TLS.
+    After an upgrade from 0.5.0, the default acts as `prefer` until `failoverd setup` has run.
     """
     sslrootcert: AbsolutePath | None = None
     """CA certificates for `verify-ca` and `verify-full`.

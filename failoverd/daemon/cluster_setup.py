@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from failoverd.config.daemon_section import Daemon
-from failoverd.config.encryption import awaits_conversion
+from failoverd.config.encryption import Stage, awaits_conversion
 from failoverd.config.models import Cluster
 from failoverd.config.policy import is_left_out, keeper_directory, to_policy, with_installations
 from failoverd.config.replication import is_synchronous_written, with_replication
@@ -48,7 +48,12 @@ class ClusterSetup:
 
 
 def cluster_setup(
-    name: str, section: Cluster, daemon: Daemon, shared: SharedResources, memory: Memory
+    name: str,
+    section: Cluster,
+    daemon: Daemon,
+    shared: SharedResources,
+    memory: Memory,
+    stage: Stage = Stage.NEW,
 ) -> ClusterSetup:
     """Build a cluster's policy, nodes and redirect targets from its configuration.
 
@@ -57,16 +62,16 @@ def cluster_setup(
     completed = with_installations(section, memory)
     nodes = {
         node: replace(connection, is_left_out=is_left_out(section, node))
-        for node, connection in nodes_of(name, completed, shared.lines).items()
+        for node, connection in nodes_of(name, completed, shared.lines, stage=stage).items()
     }
     managed = with_replication(completed, daemon, is_managed=True)
-    awaits_encryption = awaits_conversion(name, section)
+    awaits_encryption = awaits_conversion(section, stage)
     setup = ClusterSetup(
         replace(to_policy(managed, daemon), awaits_encryption=awaits_encryption),
         nodes,
-        redirect_targets(completed),
-        read_targets(completed),
-        application_of(completed),
+        redirect_targets(completed, stage),
+        read_targets(completed, stage),
+        application_of(completed, stage),
         keeper_order_file=order_file(daemon.state_dir, name),
     )
     if not is_synchronous_written(section):

@@ -253,8 +253,9 @@ class Clusters:
 
     def _has_been_converted(self, name: str, section: Cluster) -> bool:
         cluster = self.monitored.get(name)
-        was_awaited = cluster is not None and cluster.supervisor.policy.awaits_encryption
-        return was_awaited and not awaits_conversion(name, section)
+        if cluster is None or not cluster.supervisor.policy.awaits_encryption:
+            return False
+        return not awaits_conversion(section, cluster.stage_for(section))
 
     async def _trap_left_by(self, removals: Removals, configuration: Configuration) -> str | None:
         """Return why these settings cannot be removed yet, or None."""

@@ -11,7 +11,7 @@ from failoverd import clock
 from failoverd.clock import monotonic
 from failoverd.config import redirect_section as section
 from failoverd.config.accepted_secrets import replication_login, sql_login
-from failoverd.config.encryption import is_converted, is_default, sslmode_in_effect
+from failoverd.config.encryption import Stage, allows_clear_text, sslmode_in_effect
 from failoverd.config.models import Cluster, Limits
 from failoverd.config.models import Node as NodeSettings
 from failoverd.config.policy import ladder_of, merge_sections, node_settings, password
@@ -41,14 +41,14 @@ from failoverd.transport.ssh import SshAddress, SshConnectionPool, SshHost, logi
 
 
 def nodes_of(
-    name: str, cluster: Cluster, pool: SshConnectionPool | None = None
+    name: str, cluster: Cluster, pool: SshConnectionPool | None = None, *, stage: Stage = Stage.NEW
 ) -> Mapping[NodeName, Node]:
     """Build the cluster's nodes, without connecting to them."""
     addresses = NodeAddresses(
         [(node.host, node.replication_host or node.host) for node in cluster.nodes.values()]
     )
     return {
-        NodeName(node): _node(NodeName(node), cluster, name, addresses, pool)
+        NodeName(node): _node(NodeName(node), cluster, name, addresses, pool, stage)
         for node in cluster.nodes
     }
 
@@ -84,26 +84,26 @@ def _node(
     cluster_name: str,
     addresses: NodeAddresses,
     pool: SshConnectionPool | None,
+    stage: Stage,
 ) -> Node:
     settings = node_settings(cluster, name)
     postgres, sql, role = settings.postgres, settings.sql, cluster.replication
-    has_marker = is_converted(cluster_name, cluster)
     address = SqlAddress(
         host=settings.host,
         port=postgres.port,
         user=sql.user,
         database=sql.database,
         password=lambda: password(sql),
-        sslmode=sslmode_in_effect(sql, has_marker=has_marker),
+        sslmode=sslmode_in_effect(sql, stage),
         sslrootcert=sql.sslrootcert,
         application_name=f"{_APPLICATION_NAMES[cluster.failover.mode]}/{cluster_name}",
         sslcert=sql.sslcert,
         sslkey=sql.sslkey,
         login=sql_login(settings.host, postgres.port, sql),
         budget=budget_of(settings.host, postgres.port),
-        allows_clear_text=not is_default(sql),
+        allows_clear_text=allows_clear_text(sql, stage),
     )
-    in_effect = role.model_copy(update={"sslmode": sslmode_in_effect(role, has_marker=has_marker)})
+    in_effect = role.model_copy(update={"sslmode": sslmode_in_effect(role, stage)})
     return Node(
         name=name,
         host=_host(name, settings, pool),
@@ -117,7 +117,7 @@ def _node(
         addresses=addresses,
         copy=cluster.rebuild,
         replication_login=replication_login(cluster_name, role),
-        role_allows_clear_text=not is_default(role),
+        role_allows_clear_text=allows_clear_text(role, stage),
     )
 
 
@@ -191,19 +191,24 @@ def _host(name: NodeName, settings: NodeSettings, pool: SshConnectionPool | None
     return SshHost(name, SshAddress(settings.host, settings.ssh, become), monotonic, pool)
 
 
-def redirect_targets(cluster: Cluster) -> Mapping[TargetName, RedirectTarget]:
+def redirect_targets(
+    cluster: Cluster, stage: Stage = Stage.NEW
+) -> Mapping[TargetName, RedirectTarget]:
     """Build the cluster's redirect targets, without connecting to them."""
     return {
-        TargetName(target.called): _redirect_target(target, cluster) for target in cluster.redirect
+        TargetName(target.called): _redirect_target(target, cluster, stage)
+        for target in cluster.redirect
     }
 
 
-def _redirect_target(target: section.Target, cluster: Cluster) -> RedirectTarget:
+def _redirect_target(target: section.Target, cluster: Cluster, stage: Stage) -> RedirectTarget:
     if target.haproxy is not None:
         return Haproxy(target.haproxy, _addresses(cluster, target.haproxy.addresses))
     if target.pgbouncer is not None:
         host = _pgbouncer_host(target.called, target.pgbouncer, cluster)
-        return PgBouncer(target.pgbouncer, _addresses(cluster, target.pgbouncer.addresses), host)
+        addresses = _addresses(cluster, target.pgbouncer.addresses)
+        is_lenient = allows_clear_text(target.pgbouncer, stage)
+        return PgBouncer(target.pgbouncer, addresses, host, allows_clear_text=is_lenient)
     if target.virtual_ip is not None:
         local = (n for n, node in cluster.nodes.items() if target.site and node.site == target.site)
         return VirtualIp(target.virtual_ip, frozenset(map(NodeName, local)))
@@ -213,7 +218,9 @@ def _redirect_target(target: section.Target, cluster: Cluster) -> RedirectTarget
     return CommandTarget(target.command)
 
 
-def read_targets(cluster: Cluster) -> Mapping[TargetName, tuple[ReadTarget, ReadPolicy]]:
+def read_targets(
+    cluster: Cluster, stage: Stage = Stage.NEW
+) -> Mapping[TargetName, tuple[ReadTarget, ReadPolicy]]:
     """Build the objects that route read-only traffic, without connecting to anything.
 
     There is one for each redirect target that has `readers` configured.
@@ -229,7 +236,10 @@ def read_targets(cluster: Cluster) -> Mapping[TargetName, tuple[ReadTarget, Read
             reads = HaproxyReaders(settings.for_reads(settings.readers), addresses)
         elif isinstance(settings, section.PgBouncer):
             host = _pgbouncer_host(target.called, settings, cluster)
-            reads = PgBouncerReaders(settings.for_reads(settings.readers), addresses, host)
+            reads = PgBouncerReaders(
+                settings.for_reads(settings.readers), addresses, host,
+                allows_clear_text=allows_clear_text(settings, stage),
+            )  # fmt: skip
         else:
             reads = DnsReaders(settings.for_reads(settings.readers), addresses)
         policy = ReadPolicy(settings.readers.max_lag, settings.readers.fallback == "primary")

@@ -11,6 +11,7 @@ from collections import Counter
 from dataclasses import replace
 
 from failoverd import clock
+from failoverd.config.encryption import Stage, stage_of
 from failoverd.config.models import Cluster
 from failoverd.config.policy import certificate_files, failover_timing
 from failoverd.config.replication import with_replication
@@ -41,6 +42,7 @@ from failoverd.daemon.notifications.verdict_watch import VerdictWatch
 from failoverd.daemon.readiness import ReadinessInputs, ReadinessMonitor
 from failoverd.daemon.single_instance import WatchedAlready
 from failoverd.daemon.supervisor import Supervisor
+from failoverd.journal.inherited import is_noted
 from failoverd.observability import log
 from failoverd.observability.cluster_health import ClusterHealth
 from failoverd.observability.cluster_metrics import ClusterMetrics
@@ -78,6 +80,7 @@ class MonitoredCluster:
         latest, ago_s = journal.latest(name), journal.age_of_latest_s(name, clock.wall())
         machine = Machine(entered_at=now) if latest is None else restore_machine(latest, now, ago_s)
         last = services.incidents.latest(name)
+        self._is_inherited = is_noted(journal.directory, name)
         setup = self.setup_for(section, machine.memory)
         leadership = services.leadership.leadership_of(name)
         self.supervisor = Supervisor(
@@ -111,7 +114,11 @@ class MonitoredCluster:
         services = self._services
         self._installations, self._moved = memory.installations, memory.moved
         self._system_identifier = memory.system_identifier
-        return cluster_setup(self.name, section, services.settings, services.shared, memory)
+        stage = self.stage_for(section)
+        return cluster_setup(self.name, section, services.settings, services.shared, memory, stage)
+
+    def stage_for(self, section: Cluster) -> Stage:
+        return stage_of(self.name, section, is_inherited=self._is_inherited)
 
     def _has_outdated_paths(self, memory: Memory) -> bool:
         """Return whether a probe or another daemon has found paths that the setup lacks.

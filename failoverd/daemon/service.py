@@ -23,6 +23,7 @@ from failoverd.config.daemon_section import Daemon
 from failoverd.config.document import ConfigurationErrors
 from failoverd.config.files import server_tls
 from failoverd.config.load import load
+from failoverd.config.models import Configuration
 from failoverd.core.reporting.sentences import state_sentence
 from failoverd.core.state.events import OperatorFailover, OperatorPause, OperatorResume, Trigger
 from failoverd.core.state.states import StateName, name_of
@@ -32,11 +33,13 @@ from failoverd.daemon.poll_schedule import sleep_until_beat
 from failoverd.daemon.requests import Requests
 from failoverd.daemon.single_instance import WatchedAlready
 from failoverd.journal.errors import JournalError
+from failoverd.journal.inherited import note_inherited
 from failoverd.journal.pruning import Bounds
 from failoverd.journal.store import Journal
 from failoverd.observability import log
 from failoverd.resolver import RESOLVER
 from failoverd.transport.addresses import ResolvingLoop
+from failoverd.transport.local import FAILED_OUTPUTS
 
 EX_CONFIG = 78
 LISTEN_AGAIN_S = 5.0
@@ -76,6 +79,14 @@ def status_lines(clusters: Clusters) -> list[str]:
     return lines if few else [f"{len(clusters.monitored)} clusters", *lines[:MANY_CLUSTERS]]
 
 
+def _open_journal(configuration: Configuration) -> Journal:
+    """Open the journal, which migrates that of an earlier release. Raises JournalError."""
+    own = configuration.daemon
+    note_inherited(own.state_dir, configuration.clusters, is_shared=own.leadership.kind != "none")
+    bounds = Bounds(own.journal_size, own.journal_age)
+    return Journal(own.state_dir, bounds, alert=log.logger().error)
+
+
 def run(path: Path) -> int:
     """Run the daemon until it is stopped. Return the exit status: 78 for a configuration error."""
     try:
@@ -88,8 +99,7 @@ def run(path: Path) -> int:
     log_format = "console" if interactive else log_settings.format
     log.start_logging(log_settings.level, log_format, monotonic=clock.monotonic)
     try:
-        bounds = Bounds(configuration.daemon.journal_size, configuration.daemon.journal_age)
-        journal = Journal(configuration.daemon.state_dir, bounds, alert=log.logger().error)
+        journal = _open_journal(configuration)
     except JournalError as error:
         log.logger().error(str(error))
         log.stop_logging()
@@ -98,6 +108,7 @@ def run(path: Path) -> int:
     for file in journal.older_files():
         log.logger().info(f"an old journal is kept in {file}; delete it when no longer needed")
     RESOLVER.keep_in(journal.directory / "addresses.json", log.logger().warning)
+    FAILED_OUTPUTS.keep_in(journal.directory / "output", journal.in_background)
     ACCEPTED.keep_in(accepted_file(configuration.daemon.control_socket), log.logger().warning)
     try:
         clusters = Clusters(configuration, path, journal)

@@ -189,6 +189,13 @@ def _create(db: sqlite3.Connection) -> None:
     db.execute(f"PRAGMA user_version = {SCHEMA_VERSION}")
 
 
+def clusters_in(db: sqlite3.Connection, version: int) -> list[str]:
+    """Return the clusters whose state a file with this schema holds."""
+    if version < _FIRST_WITH_MACHINES:
+        return [*_clusters(db)]
+    return [name for (name,) in db.execute("SELECT cluster FROM machines")]
+
+
 def _clusters(db: sqlite3.Connection) -> Iterator[str]:
     """Yield the cluster names with one index lookup each, however many records there are."""
     cluster = ""

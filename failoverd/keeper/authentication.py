@@ -35,7 +35,10 @@ _PROHIBITED = (
 
 
 NO_TLS = "the server does not offer TLS, so it cannot prove its identity"
-WANTS_CLEAR_TEXT = "the server asks for the password in clear text, which needs an explicit sslmode"
+WANTS_CLEAR_TEXT = (
+    "the server asks for the password in clear text; switch it to SCRAM, or allow that by writing"
+    " an `sslmode` for this login"
+)
 
 salted_password = functools.lru_cache(1024)(hashlib.pbkdf2_hmac)
 """A login hashes the password 4096 times, which is half of our cost of a new connection.

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 
 from failoverd.config import models as section
 from failoverd.config.connection_string import parse_connection_string, pooled_database
+from failoverd.config.encryption import Stage
 from failoverd.config.files import reveal
 from failoverd.core.facts.cluster import SPOKE
 from failoverd.core.facts.values import NodeName
@@ -48,7 +49,7 @@ class Application:
         return replace(self.login, database=self.direct_database, certificate_name=name)
 
 
-def application_of(cluster: section.Cluster) -> Application | None:
+def application_of(cluster: section.Cluster, stage: Stage = Stage.NEW) -> Application | None:
     """Build the cluster's application from its configuration, or return None if it has none."""
     config = cluster.application
     if config is None:
@@ -57,7 +58,7 @@ def application_of(cluster: section.Cluster) -> Application | None:
     login = ClientLogin(
         parsed.user, parsed.database, lambda: None if secret is None else reveal(secret),
         parsed.endpoints[0][0], parsed.sslmode, parsed.sslrootcert, parsed.sslcert, parsed.sslkey,
-        parsed.options,
+        parsed.options, allows_clear_text=parsed.has_sslmode or stage is Stage.INHERITED,
     )  # fmt: skip
     real_names = (
         pooled_database(parsed.database, target.pgbouncer.databases[parsed.database])

@@ -6,6 +6,7 @@ import asyncio
 import select
 import ssl
 import threading
+from dataclasses import replace
 
 from failoverd import clock
 from failoverd.config.files import SecretMissing
@@ -24,8 +25,11 @@ _TURNS: dict[tuple[str, int], threading.Lock] = {}
 """The trials of one server take turns, so that a stall leaves only one login there."""
 
 
-async def try_keeper_login(node: Node, within_s: float) -> str | None:
-    """Log in as the keeper would. Return why that failed, "" if it worked, or None if unknown."""
+async def try_keeper_login(node: Node, within_s: float, password: str = "") -> str | None:
+    """Log in as the keeper would. Return why that failed, "" if it worked, or None if unknown.
+
+    A `password` takes the place of the configured one, which the caller may be unable to read.
+    """
     until = clock.monotonic() + within_s
 
     def wait(descriptor: int, events: int, deadline: float) -> bool:
@@ -36,6 +40,7 @@ async def try_keeper_login(node: Node, within_s: float) -> str | None:
     def log_in() -> None:
         order = KeeperOrder(node.name, SystemIdentifier(""), Timeline(0), None)
         source = keeper_source(node, order)
+        source = replace(source, password=password or source.password)
         with _TURNS.setdefault((source.host, source.port), threading.Lock()):
             connect(source, TRIAL_LOGIN_NAME, wait, _ABANDONED).close()
 

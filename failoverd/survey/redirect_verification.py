@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from failoverd.core.facts.addresses import canonical_address
 from failoverd.core.facts.cluster import SPOKE, Outcome
+from failoverd.core.facts.encryption import CHANNEL_BINDING
 from failoverd.core.facts.values import NodeName, TargetName
 from failoverd.core.readiness.end_to_end import Reach, Verification, worst_of
 from failoverd.effects.context import EffectContext
@@ -87,6 +88,9 @@ def _pooler_logins(
 ) -> list[ClientLogin]:
     """Return the logins to try at PgBouncer, each for a database that failoverd redirects."""
     database = min(pooler.databases)
+    if own.sslmode == CHANNEL_BINDING:  # PgBouncer ends the TLS session, and cannot bind to it.
+        sslmode = "require" if pooler.config.sslmode == "require" else "prefer"
+        own = replace(own, sslmode=sslmode, sslrootcert=None, allows_clear_text=False)
     logins = [replace(own, database=database, certificate_name=endpoint[0])]
     if application is None:
         return logins

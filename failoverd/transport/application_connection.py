@@ -66,6 +66,7 @@ class Visit:
     started_us: int | None = None
     """The start time of the server that answered, even if the query then failed."""
     in_recovery: bool = False
+    code: str = ""
 
     @property
     def ok(self) -> bool:
@@ -153,7 +154,7 @@ async def visit(
             await connection.close()
     except Exception as error:  # noqa: BLE001  # sql_outcome classifies every error
         failure = sql_outcome(error, connecting=connection is None)
-        return Visit(failure.outcome, failure.words, started_us, in_recovery)
+        return Visit(failure.outcome, failure.words, started_us, in_recovery, failure.code)
     finally:
         if connection is not None:
             connection.terminate()

@@ -18,6 +18,7 @@ import asyncpg
 from failoverd.core.facts.cluster import Outcome
 from failoverd.keeper.protocol import ProtocolError, encode, parse_error, parse_row
 from failoverd.transport.error_outcomes import sql_outcome
+from failoverd.transport.guarded_login import Demand, demanding
 from failoverd.transport.postgres import SqlAddress
 
 LONGEST = 1 << 20
@@ -35,17 +36,21 @@ class ConsoleAnswer:
 async def connect(address: SqlAddress, timeout_s: float) -> Console:
     """Open a console session. Raises OSError, including TimeoutError, on failure."""
     try:
+        password = address.password()
         async with asyncio.timeout(timeout_s):
-            connection = await asyncpg.connect(
-                host=address.host,
-                port=address.port,
-                user=address.user,
-                database=address.database,
-                password=address.password(),
-                ssl=address.tls(),
-                timeout=timeout_s,
-                statement_cache_size=0,
-            )
+            with demanding(
+                Demand(address.user, password, address.sslmode, address.allows_clear_text)
+            ):
+                connection = await asyncpg.connect(
+                    host=address.host,
+                    port=address.port,
+                    user=address.user,
+                    database=address.database,
+                    password=password,
+                    ssl=address.tls(),
+                    timeout=timeout_s,
+                    statement_cache_size=0,
+                )
     except TimeoutError:
         raise
     except Exception as error:  # noqa: BLE001  # sql_outcome classifies every error

@@ -11,7 +11,7 @@ import base64
 import contextlib
 import functools
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from failoverd.config import redirect_section as section
 from failoverd.config.files import reveal
@@ -173,6 +173,8 @@ class PgBouncer(RedirectTarget):
     addresses: Mapping[NodeName, tuple[str, int]]
     host: Host
     """The host that the databases file is on."""
+    allows_clear_text: bool = field(default=False, kw_only=True)
+    """Whether the admin console gets the password itself, if it asks for that."""
 
     @property
     def databases(self) -> Mapping[str, str]:
@@ -183,8 +185,9 @@ class PgBouncer(RedirectTarget):
         config, secret = self.config, self.config.password
         revealed = functools.partial(reveal, secret) if secret is not None else lambda: None
         return SqlAddress(
-            config.host, config.port, config.user, "pgbouncer", revealed, config.sslmode
-        )
+            config.host, config.port, config.user, "pgbouncer", revealed, config.sslmode,
+            allows_clear_text=self.allows_clear_text,
+        )  # fmt: skip
 
     async def look(self, attempt: RedirectAttempt) -> TargetReport:
         """Report where PgBouncer's databases point, and whether any are paused or disabled.

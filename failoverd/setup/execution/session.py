@@ -8,11 +8,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol
 
+from failoverd.config.encryption import Stage, stored_stage
 from failoverd.config.models import Cluster
 from failoverd.config.policy import node_settings
 from failoverd.config.replication import is_synchronous_written
 from failoverd.observability.documents import Status
-from failoverd.setup.editing.config_edit import ConfigEdit, read_configuration
+from failoverd.setup.editing.config_edit import ConfigEdit, load_text, read_configuration
 from failoverd.setup.execution.confirmed_plan import ConfirmedPlan
 from failoverd.setup.health import health_responder
 from failoverd.setup.hosts.findings import Found, Member
@@ -89,6 +90,11 @@ class Session:
     logins: Logins
     daemon: DaemonLink
     plan: ConfirmedPlan
+
+    @property
+    def stage(self) -> Stage:
+        edit = self.configuration
+        return stored_stage(edit.name, edit.cluster, load_text(edit.before).daemon)
 
     def target_of(self, node: str) -> str:
         """Return a node's SSH destination: the one that setup used, or its configured host."""

@@ -26,6 +26,7 @@ from failoverd.setup.install.draft import Draft
 from failoverd.setup.install.options import Options
 from failoverd.setup.install.own_host import has_service
 from failoverd.setup.install.run import Run
+from failoverd.setup.install.verified_logins import failing_logins
 from failoverd.setup.planning import encryption
 from failoverd.setup.record.record import read_file
 from failoverd.setup.steps import standby_slots, start_gate
@@ -39,7 +40,8 @@ _AFTER_PASTING = "\nAfter running these commands, run `failoverd setup` again to
 
 def confirm_changes(run: Run, choices: Choices, changes: Changes) -> ConfirmedPlan:
     """Show the changes, if there are any, and exit unless the operator agrees."""
-    templates, access, pending = choices.templates, choices.access, changes.pending
+    templates, access = choices.templates, choices.access
+    pending = [*changes.pending, *changes.marker]
     plan = ConfirmedPlan(
         run.dialogue.confirm, run.record, verbose=run.options.verbose, templates=templates
     )
@@ -72,19 +74,34 @@ def apply_changes(
                 dialogue.say(step.report)
         dialogue.say(f"Changed {hosts_of(pending)}.")
         end_login_pause(pending, run.local, choices.cluster)
-    elif not changes.by_hand:
+    obstacles = changes.obstacles or _finish_conversion(run, choices, changes, plan)
+    if not (pending or changes.by_hand or changes.marker):
         subject = "Everything that could be inspected" if has_skipped else "Everything"
         dialogue.say(f"{subject} is already set up.")
     if changes.by_hand:
         click.echo("\n".join(_to_paste(changes.by_hand, shells)))
     for note in _notes(run.options, choices, changes.by_hand):
         dialogue.say(note)
-    if changes.obstacles:
-        dialogue.say(_unverified_warning(changes.obstacles))
+    if obstacles:
+        dialogue.say(_unverified_warning(obstacles))
     if not run.options.to_print:
         _reload_if_edited(run, before)
         _reload_if_converted(run, choices)
         _await_keeper(run, choices.draft, choices.servers[0])
+
+
+def _finish_conversion(
+    run: Run, choices: Choices, changes: Changes, plan: ConfirmedPlan
+) -> Sequence[str]:
+    """Write the marker if it is due, unless some login would then fail. Return those logins."""
+    if changes.marker and choices.draft.exists:
+        name, secrets = choices.draft.name, choices.access.secrets
+        if failures := failing_logins(name, choices.cluster, choices.servers, secrets):
+            return failures
+    for step in plan.carry_out(changes.marker, changes.shells):
+        if run.options.verbose or not changes.pending:
+            run.dialogue.say(step.report)
+    return ()
 
 
 def _unverified_warning(obstacles: Sequence[str]) -> str:

@@ -6,11 +6,12 @@ import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from failoverd.config.encryption import awaits_conversion
+from failoverd.config.encryption import Stage, awaits_conversion, requires_tls, stored_stage
 from failoverd.config.models import Cluster
+from failoverd.setup.editing.config_edit import load_text
 from failoverd.setup.execution.run_steps import what_is_left
 from failoverd.setup.hosts.findings import Member
-from failoverd.setup.hosts.shell import Shell
+from failoverd.setup.hosts.shell import SetupError, Shell
 from failoverd.setup.install.access import password_file
 from failoverd.setup.install.choices import Choices
 from failoverd.setup.install.discovery import configured_name
@@ -36,6 +37,8 @@ class Changes:
     """The steps for the operator to paste."""
     obstacles: Sequence[str] = ()
     """The reasons why failoverd's connections cannot be verified yet."""
+    marker: Sequence[Step] = ()
+    """The step that ends the conversion, if it is due. It runs last, once the logins are tried."""
 
 
 def plan_changes(run: Run, choices: Choices) -> Changes:
@@ -44,7 +47,12 @@ def plan_changes(run: Run, choices: Choices) -> Changes:
     name, cluster = choices.draft.name, choices.cluster
     to_add = [configured_name(host, cluster) for host in choices.draft.newcomers]
     obstacles = list(encryption.conversion_obstacles(cluster, choices.servers, to_add))
-    encrypts = encryption.should_encrypt(name, cluster, obstacles)
+    stage = stored_stage(name, cluster, load_text(choices.draft.text).daemon)
+    encrypts = encryption.should_encrypt(cluster, stage, obstacles)
+    faults = [*encryption.server_obstacles(choices.servers)] if requires_tls(cluster, stage) else []
+    if faults and not choices.draft.exists:
+        subject = "failoverd could not verify these servers, so nothing was changed:"
+        raise SetupError("\n  - ".join([subject, *faults]))
     needed = _needed_steps(run, choices, encrypts=encrypts)
     missing = what_is_left(needed, shells)
     by_hand = [
@@ -56,12 +64,14 @@ def plan_changes(run: Run, choices: Choices) -> Changes:
     ]
     done = [step for step in needed if step.node and step not in missing]
     pending = [step for step in missing if step not in by_hand]
-    is_due = awaits_conversion(name, cluster)
-    if is_due and not obstacles and not run.options.to_print:
-        pending.append(encryption.marker_step(name, cluster))
+    # Setup may be unable to read the daemon's state, so it also marks a cluster that looks new.
+    looks_new = stage is Stage.NEW and requires_tls(cluster, stage)
+    is_due = looks_new or awaits_conversion(cluster, stage)
+    is_ready = is_due and not obstacles and not run.options.to_print
+    marker = [encryption.marker_step(name, cluster)] if is_ready else []
     earlier = choices.access.rotation.without_own(pending)
     pending += final_steps(choices.draft, run.local, earlier, starts=not by_hand)
-    return Changes(shells, done, pending, by_hand, obstacles if is_due else ())
+    return Changes(shells, done, pending, by_hand, obstacles if is_due else faults, marker)
 
 
 def _needed_steps(run: Run, choices: Choices, *, encrypts: bool) -> Sequence[Step]:

@@ -111,7 +111,7 @@ def unknown_passwords(primary: Member, passwords: Mapping[str, str]) -> list[str
     return [
         role
         for role, password in passwords.items()
-        if role in ROLES and role in stored and not has_password(stored[role], password)
+        if role in ROLES and role in stored and not has_password(stored[role], password, role)
     ]
 
 

@@ -253,7 +253,7 @@ def refuse_foreign_roles(daemon: OwnDaemon, primary: Member, passwords: Mapping[
         role
         for role, password in passwords.items()
         if stored.get(role)
-        and not has_password(stored[role], password)
+        and not has_password(stored[role], password, role)
         and daemon.still_on_earlier(files[role])
     ]
     if roles:

@@ -35,7 +35,7 @@ def access_steps(addition: Addition, cluster: Cluster, members: Sequence[Member]
     cluster = with_found(cluster, members)
     ssh = node_settings(cluster, new.name).ssh
     has_scram = not (cluster.sql.sslcert or cluster.replication.sslcert)
-    encrypts = requires_tls(session.configuration.name, cluster)
+    encrypts = requires_tls(cluster, session.stage)
     secrets = read_secrets(session.local, ssh.key, None, None)
     plan = [
         step

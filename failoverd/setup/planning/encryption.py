@@ -1,7 +1,7 @@
 """Plans the steps that let failoverd's connections verify their servers by channel binding.
 
 The order keeps every login working if setup is interrupted: the servers offer TLS, then the
-standbys require it, and last the marker makes the daemon require it (config/encryption.py).
+standbys require it, and last the marker makes an upgraded daemon require it (config/encryption.py).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from failoverd import clock
-from failoverd.config.encryption import is_default, login_sections, marker_file, requires_tls
+from failoverd.config.encryption import Stage, is_default, login_sections, marker_file, requires_tls
 from failoverd.config.models import Cluster, Replication, Sql
 from failoverd.keeper.certificate_hash import certificate_hash
 from failoverd.setup.hosts.findings import Member
@@ -36,36 +36,55 @@ def declines_tls(section: Sql | Replication) -> bool:
     return not is_default(section) and section.sslmode in ("disable", "prefer")
 
 
-def should_encrypt(name: str, cluster: Cluster, obstacles: Collection[str]) -> bool:
+def should_encrypt(cluster: Cluster, stage: Stage, obstacles: Collection[str]) -> bool:
     is_wanted = not all(map(declines_tls, login_sections(cluster)))
-    return is_wanted and (not obstacles or requires_tls(name, cluster))
+    return is_wanted and (not obstacles or requires_tls(cluster, stage))
 
 
 def conversion_obstacles(
     cluster: Cluster, members: Sequence[Member], to_add: Collection[str] = ()
 ) -> Iterator[str]:
-    """Yield each reason why requiring channel binding would break a login, with its remedy."""
+    """Yield each reason why setup cannot convert every node now, with its remedy."""
     for node in sorted(cluster.nodes.keys() - {*to_add, *(member.name for member in members)}):
         yield f"{node} was not reached."
     for member in members:
-        name, sql = member.name, member.server.sql
         if member.host.managers:
-            yield f"{member.host.managers[0]} still runs on {name}."
-        elif not sql["ssl"] and sql["has_ssl_rules"]:
+            yield f"{member.host.managers[0]} still runs on {member.name}."
+    yield from server_obstacles(members)
+
+
+def server_obstacles(members: Sequence[Member]) -> Iterator[str]:
+    """Yield each reason why a server cannot offer channel binding, with its remedy."""
+    for member in members:
+        if reason := _why_ssl_stays_off(member):
+            yield reason
+        elif not can_bind(member.server.certificate):
             yield (
-                f"TLS would change which hostssl or hostnossl rules on {name} apply to"
-                " applications. Review them, and set ssl = on."
+                f"The certificate of {member.name} needs a signature by RSA or ECDSA. Replace it,"
+                " or write `sslmode: verify-full` in the sections `sql` and `replication`."
             )
-        elif not sql["ssl"] and not sql["can_turn_on_ssl"]:
-            yield f"{name} runs with ssl=off on its command line, or was built without TLS."
-        elif not _can_bind(member.server.certificate):
-            yield f"The certificate of {name} needs a signature by RSA or ECDSA. Replace it."
-    for role in dict.fromkeys(section.user for section in login_sections(cluster)):
-        if members[0].server.sql["passwords"].get(role, "").startswith("md5"):
-            yield f"The role {role} has an MD5 password. Set it again with SCRAM."
 
 
-def _can_bind(certificate: str) -> bool:
+def _why_ssl_stays_off(member: Member) -> str:
+    name, sql = member.name, member.server.sql
+    if sql["ssl"]:
+        return ""
+    if sql["has_ssl_rules"]:
+        return (
+            f"TLS would change which hostssl or hostnossl rules on {name} apply to applications."
+            f" In {sql['hba_file']}, delete each such rule or change it to `host`, and reload."
+        )
+    if not sql["can_turn_on_ssl"]:
+        return (
+            f"{name} runs with ssl=off on its command line, or was built without TLS. Restart it"
+            " without that option, or write `sslmode: disable` in the sections `sql` and"
+            " `replication`."
+        )
+    return ""
+
+
+def can_bind(certificate: str) -> bool:
+    """Return whether a certificate in base64 allows channel binding, or is empty."""
     try:
         return not certificate or bool(certificate_hash(base64.b64decode(certificate)))
     except ValueError:
@@ -73,12 +92,12 @@ def _can_bind(certificate: str) -> bool:
 
 
 def tls_steps(members: Sequence[Member]) -> Iterator[Step]:
-    """Yield a step for each server that does not offer TLS yet.
+    """Yield a step for each server that does not offer TLS yet, but can.
 
     It is never undone, because standbys and applications may depend on it by then.
     """
     for member in members:
-        if not member.server.sql["ssl"]:
+        if not member.server.sql["ssl"] and not _why_ssl_stays_off(member):
             certificate, key = _self_signed()
             title = "ssl = on, with a self-signed certificate unless the server has one"
             arguments = {**steps.server_arguments(member), "content": certificate, "secret": key}

@@ -14,6 +14,7 @@ from pydantic import ValidationError
 
 from failoverd.config.grants import (
     has_password,
+    is_md5,
     verifier,
 )
 from failoverd.config.models import Cluster, Configuration, Node, Postgres
@@ -282,13 +283,14 @@ def _role_steps(cluster: Cluster, primary: Member, secrets: Secrets) -> Iterator
 def password_verifier(primary: Member, user: str, password: str, file: str) -> str:
     """Return the SCRAM verifier to use for a role's password.
 
-    Raises SetupError if the role already exists with a different password.
+    It replaces an MD5 hash of the same password, and also works under an `md5` rule. Raises
+    SetupError if the role already exists with a different password.
     """
     stored = primary.server.sql["passwords"].get(user, "")
     if not stored:
         return verifier(password)
-    if has_password(stored, password):
-        return str(stored)
+    if has_password(stored, password, user):
+        return verifier(password) if is_md5(stored) else str(stored)
     raise SetupError(
         f"the role {user} already exists on {primary.name}, and its password differs from the"
         f" local file `{file}`. Another failoverd may be using it. Write its password into that"

@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterator, Mapping
 
 from failoverd.config.conninfo import NotUnderstood, parse_conninfo
-from failoverd.config.encryption import sslmode_in_effect
+from failoverd.config.encryption import Stage, sslmode_in_effect
 from failoverd.config.grants import has_password
 from failoverd.config.models import Cluster, Replication
 from failoverd.effects.conninfo import (
@@ -65,7 +65,8 @@ def conninfo_steps(
         options["application_name"] = member.name
         changes.append(f"application_name={member.name}")
     if password and options.get("user") == role.user:
-        is_new = not has_password(primary.server.sql["passwords"].get(role.user, ""), password)
+        stored = primary.server.sql["passwords"].get(role.user, "")
+        is_new = not has_password(stored, password, role.user)
         if options.get("password") != password and (is_new or has_stored_password(options)):
             options["password"] = password
             changes.append(f"the current password of {role.user}")
@@ -93,7 +94,7 @@ def _role_login(role: Replication, own: Mapping[str, str], password: str) -> dic
     """Return the options for a standby whose own role cannot use SCRAM, or none."""
     if not (role.user and password and own.keys() & {"host", "hostaddr"}):
         return {}
-    in_effect = role.model_copy(update={"sslmode": sslmode_in_effect(role, has_marker=True)})
+    in_effect = role.model_copy(update={"sslmode": sslmode_in_effect(role, Stage.CONVERTED)})
     login = replication_options(in_effect, "", 0)
     return {
         **{name: own[name] for name in (*_ADDRESS, *KEPT_OPTIONS) if name in own},

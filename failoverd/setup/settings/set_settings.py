@@ -16,11 +16,12 @@ import shlex
 import signal
 import subprocess
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from failoverd.changes import begin_change
 from failoverd.clock import monotonic
+from failoverd.core.facts.encryption import CHANNEL_BINDING
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.facts.values import NodeName
@@ -34,6 +35,7 @@ from failoverd.core.readiness.comparison.setting_rules import (
 from failoverd.core.readiness.comparison.settings import with_unit
 from failoverd.host_program.program import source
 from failoverd.setup.hosts.shell import Answer, SetupError, Shell
+from failoverd.setup.planning.encryption import can_bind
 from failoverd.setup.scripts import read_scripts
 from failoverd.text import listed, visible
 from failoverd.transport.host import Call, HostAnswer
@@ -104,6 +106,9 @@ class Preview:
     """The number of synchronous receivers that are connected."""
     is_applied: bool = False
     """Whether postgresql.auto.conf already has the change, and a running server has read it."""
+
+    certificate: str = field(default="", repr=False)
+    """The certificate that a changed `ssl_cert_file` would name, in base64."""
 
     def needs_restart(self, name: str) -> bool:
         setting = self.running.get(name, Running())
@@ -190,6 +195,7 @@ def preview(server: Server, changes: Sequence[Change], *, is_up: bool) -> Previe
         answer.field("synchronous"),
         answer.number("receivers") or 0,
         is_applied=answer.field("applied") == "yes",
+        certificate=answer.field("certificate"),
     )
     if reason := next(_server_objections(effect, answer, changes), ""):
         raise ChangeRefusedError(reason)
@@ -227,6 +233,22 @@ def _server_objections(
         slot = answer.field("logical_slot")
         if name == "wal_level" and slot and server.new[name] != "logical":
             yield f"the logical slot {slot} needs wal_level = logical"
+
+
+def why_locked_out(server: Preview, sslmodes: Collection[str]) -> str:
+    """Return why failoverd's own logins, which have these sslmodes, would fail, or ""."""
+    changed = {name: value for name, value in server.new.items() if value != server.old.get(name)}
+    if changed.get("db_user_namespace") == "on":
+        return "db_user_namespace = on would change the names of failoverd's roles"
+    if set(sslmodes) <= {"disable", "prefer"}:
+        return ""
+    if changed.get("ssl") == "off":
+        return "failoverd's connections need ssl = on"
+    if changed.get("ssl_max_protocol_version") in ("TLSv1", "TLSv1.1"):
+        return "failoverd's connections need TLSv1.2 or later"
+    if CHANNEL_BINDING in sslmodes and not can_bind(server.certificate):
+        return "failoverd's connections need a certificate with a signature by RSA or ECDSA"
+    return ""
 
 
 def why_no_restart_order(

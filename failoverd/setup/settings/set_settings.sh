@@ -143,6 +143,11 @@ verb_try_settings() {
 			;;
 		esac
 	done
+	case " $FD_changed " in *' ssl_cert_file '*)
+		say certificate "$(cd "$DATA" && head -c 100000 -- "$(value_in "$new" ssl_cert_file)" 2>/dev/null |
+			sed -n '/END CERTIFICATE/q; /BEGIN CERTIFICATE/,${/BEGIN/!p;}' | tr -d '\r\n')"
+		;;
+	esac
 	for name in $STANDBY_LIMITS; do say_value new "$new" "${name%:*}"; done
 	! is_applied || say applied yes
 	finish 0 tried ""

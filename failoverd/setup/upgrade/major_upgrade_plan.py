@@ -272,7 +272,7 @@ def _installation_steps(
 ) -> Iterator[Step]:
     """Yield the steps of an ordinary setup for the new servers. The roles keep their passwords."""
     primary, secrets = members[0], read_secrets(session.local, cluster.ssh.key, None, None)
-    encrypts = requires_tls(session.configuration.name, cluster)
+    encrypts = requires_tls(cluster, session.stage)
     plan = [*steps_of(cluster, members, secrets, encrypts=encrypts)]
     plan += [gate.step() for gate in gates]
     if gates and primary.host.health_address:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+
 import pytest
 
 from tests.lab.detection.certificates import give_certificate
@@ -48,6 +50,12 @@ def passwords_in_base_backup(cluster, server):
     server.run(["rm", "-rf", backup])
     server.run([*take, "-h", server.socket_dir], user="postgres")
     return files_with(server, passwords(cluster), backup)
+
+
+def edit_rules(cluster, script):
+    for server in cluster.servers:
+        server.run(["sed", "-i", script, server.sql("show hba_file")], user="postgres")
+        server.sql("select pg_reload_conf()")
 
 
 def assert_all_encrypted(cluster):
@@ -131,16 +139,30 @@ def test_earlier_cluster_works_until_setup_converts_it_and_no_server_can_undo_th
     monitor.failoverd("switchover", "--yes", timeout_s=120)
     assert (pg1.data / "replication.pgpass").exists()
 
+    edit_rules(cluster, "1i host all failoverd all password")
+    password = (monitor.etc / "password").read_text().strip()
+    hashed = hashlib.md5(f"{password}failoverd".encode(), usedforsecurity=False).hexdigest()
+    pg2.sql(f"alter role failoverd password 'md5{hashed}'")
+
     install(monitor, debian_package())
     cluster.wait_until_protected()
     assert NOTE in monitor.failoverd_output("status")
     with cluster.commits_flowing("the conversion"):
+        cluster.repeat_setup()
+        assert "The verified login of failoverd from this host to pg1 fails" in cluster.setup_output
+        assert pg2.sql("select count(*) from pg_authid where rolpassword like 'md5%'") == "0"
+        monitor.systemctl("restart", "failoverd")
+        cluster.wait_until_protected()
+        assert NOTE in monitor.failoverd_output("status")
+        edit_rules(cluster, "/failoverd all password/d")
         cluster.repeat_setup()
         cluster.wait_until_protected()
     assert NOTE not in monitor.failoverd_output("status")
     assert_all_encrypted(cluster)
     assert not any(passwords_in_base_backup(cluster, server) for server in (pg1, pg2))
 
+    refusal = monitor.failoverd("set", "ssl=off", "--yes", check=False, timeout_s=60)
+    assert "would lock failoverd out" in refusal.stderr
     pg1.sql("alter system set ssl = off")
     pg1.sql("select pg_reload_conf()")
     monitor.systemctl("restart", "failoverd")

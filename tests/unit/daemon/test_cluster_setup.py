@@ -12,6 +12,7 @@ import pytest
 import yaml
 
 from failoverd.cli.status import status_screen
+from failoverd.config.encryption import stage_of
 from failoverd.config.load import load
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.state.effects import SetSynchronous
@@ -33,7 +34,7 @@ def nodes(count=2, **keys):
 
 @pytest.fixture
 def configured(tmp_path):
-    def setup(daemon=None, **keys):
+    def setup(daemon=None, *, is_inherited=False, **keys):
         file, own = tmp_path / "config.yaml", {"state_dir": str(tmp_path), **(daemon or {})}
         # The hosts of these probes have neither a replication role nor a start gate.
         bare = {"replication": {"user": ""}, "fencing": {"ladder": ["stop"]}}
@@ -41,7 +42,8 @@ def configured(tmp_path):
         file.write_text(yaml.safe_dump({"clusters": {"main": cluster}, "daemon": own}))
         configuration = load(file, check_files=False)
         shared, section = SharedResources.of(configuration), configuration.clusters["main"]
-        return cluster_setup("main", section, configuration.daemon, shared, Memory())
+        stage = stage_of("main", section, is_inherited=is_inherited)
+        return cluster_setup("main", section, configuration.daemon, shared, Memory(), stage)
 
     return setup
 
@@ -197,27 +199,32 @@ def test_status_names_setup_for_an_unconverted_cluster_and_all_is_well(configure
 
 
 @pytest.mark.parametrize(
-    ("keys", "before", "after"),
+    ("keys", "inherited", "new", "converted"),
     [
-        ({}, "prefer", "channel-binding"),
-        ({"sslmode": "require"}, "require", "channel-binding"),
-        ({"sslmode": "require", "sslrootcert": "/ca"}, "require", "require"),
-        ({"sslcert": "/crt", "sslkey": "/key"}, "prefer", "prefer"),
-        *(({"sslmode": mode}, mode, mode) for mode in ("disable", "prefer", "verify-full")),
-        ({"sslmode": "channel-binding"}, "channel-binding", "channel-binding"),
+        ({}, "prefer", "channel-binding", "channel-binding"),
+        ({"sslmode": "require"}, "require", "require", "channel-binding"),
+        ({"sslmode": "require", "sslrootcert": "/ca"}, "require", "require", "require"),
+        ({"sslcert": "/crt", "sslkey": "/key"}, "prefer", "prefer", "prefer"),
+        *(
+            ({"sslmode": mode}, mode, mode, mode)
+            for mode in ("disable", "prefer", "verify-full", "channel-binding")
+        ),
     ],
 )
-def test_only_setups_marker_changes_the_sslmode_and_ends_the_note(
-    configured, tmp_path, keys, before, after
+def test_only_an_inherited_cluster_is_lenient_until_setups_marker(
+    configured, tmp_path, keys, inherited, new, converted
 ):
-    def observe():
+    def observe(*, is_inherited):
         ssh, role = {"known_hosts": str(tmp_path / "known_hosts")}, {"user": "replicator", **keys}
-        setup = configured(ssh=ssh, sql=keys, replication=role)
+        setup = configured(is_inherited=is_inherited, ssh=ssh, sql=keys, replication=role)
         node, screen = setup.nodes[PG1], status_screen(status_of(polled(setup, Daemon())))
-        assert node.address.allows_clear_text == node.role_allows_clear_text == ("sslmode" in keys)
+        assert node.address.allows_clear_text == node.role_allows_clear_text
+        assert node.address.sslmode == node.replication.sslmode
         has_note = "connections: failoverd setup" in screen
-        return node.address.sslmode, node.replication.sslmode, has_note
+        return node.address.sslmode, node.address.allows_clear_text, has_note
 
-    assert observe() == (before, before, before != after)
+    is_written = "sslmode" in keys
+    assert observe(is_inherited=True) == (inherited, True, inherited != converted)
+    assert observe(is_inherited=False) == (new, is_written, new != converted)
     (tmp_path / "main.encrypted").touch()
-    assert observe() == (after, after, False)
+    assert observe(is_inherited=True) == (converted, is_written, False)

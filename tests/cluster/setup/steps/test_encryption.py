@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.config.conninfo import parse_conninfo
+from failoverd.config.grants import has_password
 from failoverd.config.models import Cluster
 from failoverd.demo import postgres
 from failoverd.demo.postgres import sql
@@ -15,9 +16,18 @@ from failoverd.effects.conninfo import EARLIER_PASSFILE, PASSFILE, passfile_line
 from failoverd.setup.execution.run_steps import what_is_left
 from failoverd.setup.hosts.findings import Member
 from failoverd.setup.hosts.inspection import look_at
-from failoverd.setup.hosts.shell import Shell
+from failoverd.setup.hosts.shell import SetupError, Shell
 from failoverd.setup.planning.encryption import conversion_obstacles, tls_steps
+from failoverd.setup.planning.plan import password_verifier
 from failoverd.setup.planning.standby_login import conninfo_steps
+from failoverd.setup.settings.set_settings import (
+    Change,
+    ChangeRefusedError,
+    Server,
+    preview,
+    why_locked_out,
+)
+from failoverd.setup.steps import steps
 from tests.cluster.harness import servers
 
 pytestmark = pytest.mark.long
@@ -139,3 +149,44 @@ def test_obstacles_are_an_absent_node_dormant_rules_and_an_ed25519_certificate(p
     with (primary.data_dir / "pg_hba.conf").open("a") as file:
         file.write("hostnossl all all 192.0.2.0/24 trust\n")
     assert "hostssl or hostnossl" in obstacles()
+    assert not list(tls_steps(inspected(primary)))
+
+
+def test_md5_hash_of_the_known_password_is_replaced_by_scram(primary):
+    create = f"create role {ROLE} password $${ROLE_PASSWORD}$$"
+    sql(primary, f"set password_encryption = md5; {create}")
+    (member,) = inspected(primary)
+    with pytest.raises(SetupError, match="its password differs"):
+        password_verifier(member, ROLE, "another", "replication")
+    secret = password_verifier(member, ROLE, ROLE_PASSWORD, "replication")
+    assert carry_out([steps.replication_role(member, ROLE, secret)]) == ""
+    stored = sql(primary, f"select rolpassword from pg_authid where rolname = '{ROLE}'")
+    assert stored.startswith("SCRAM")
+    assert has_password(stored, ROLE_PASSWORD)
+
+
+def test_set_refuses_what_would_lock_failoverd_out(primary):
+    assert carry_out(list(tls_steps(inspected(primary)))) == ""
+    key, certificate = primary.data_dir / "ed.key", primary.data_dir / "ed.crt"
+    command = ["openssl", "req", "-x509", "-nodes", "-subj", "/CN=x", "-newkey", "ed25519"]
+    subprocess.run([*command, "-keyout", key, "-out", certificate], check=True, capture_output=True)
+    if primary.become:
+        servers.chown_to_server_user(key)
+    system = {
+        "system_identifier": sql(primary, "select system_identifier from pg_control_system()")
+    }
+    server = Server(
+        "pg1", Shell(""), {**servers.host_client(primary).arguments, **system, "become": ""}
+    )
+
+    def objection(sslmode="channel-binding", **values):
+        changes = [Change(name, value) for name, value in values.items()]
+        return why_locked_out(preview(server, changes, is_up=True), {sslmode})
+
+    assert "need ssl = on" in objection(ssl="false")
+    assert "need ssl = on" in objection("verify-full", ssl=None)
+    assert objection("prefer", ssl="off") == ""
+    assert "RSA or ECDSA" in objection(ssl_cert_file="ed.crt", ssl_key_file="ed.key")
+    assert objection(ssl_cert_file="./server.crt") == ""
+    with pytest.raises(ChangeRefusedError, match="would not start"):
+        objection(ssl_key_file="ed.key")

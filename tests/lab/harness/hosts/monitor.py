@@ -410,6 +410,7 @@ def _cluster(nodes: Iterable[DatabaseHost]) -> dict[str, Any]:
             "password_file": "/etc/failoverd/password",
             "sslmode": "disable",
         },
+        "replication": {"sslmode": "prefer"},  # These servers have no TLS.
         "ssh": {
             "user": "postgres",
             "key_file": "/etc/failoverd/id_ed25519",
