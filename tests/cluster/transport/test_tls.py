@@ -147,7 +147,9 @@ async def test_renewed_client_certificate_applies_to_the_next_connection(server,
 
 
 async def test_probe_ends_its_test_connections_cleanly(server, tmp_path):
-    probe = SqlProbe(address_of(server, tmp_path, "user: anyone, sslmode: prefer"), monotonic, lambda: None)
+    probe = SqlProbe(
+        address_of(server, tmp_path, "user: anyone, sslmode: prefer"), monotonic, lambda: None
+    )
     for _ in range(4):
         assert (await probe.round(10, write_check=False, fresh_due=True)).fresh.ok
     await probe.close()

@@ -76,7 +76,7 @@ def test_host_faults_fail_checks_until_fixed(lab):
     assert lab.monitor.public_key.strip() in result["fix"]
     assert checks.verdict("fence_rungs", "pg2", "--direct") == "unknown"
     cluster.pg2.run(["sh", "-ec", result["fix"]])
-    assert "host program" in checks.becomes("fail", "ssh_login", "pg2", "--direct")["message"]
+    assert "host program" in checks.becomes("fail", "ssh_login", "pg2", "--direct")["sentence"]
     keys.write_text(lab.monitor.public_key)
     checks.becomes("pass", "ssh_login", "pg2", "--direct")
 
