@@ -55,3 +55,31 @@ def test_failover_names_subscription_that_skipped_changes(lab, synchronous):
     assert pg2.sql(COUNT) == "1"
     assert SUBSCRIPTION in lab.monitor.failoverd("status", check=False).stdout
     assert "copy_data = true" in lab.monitor.failoverd("report").stdout.replace("\\", "")
+
+
+def test_failover_names_subscription_whose_wait_was_interrupted(lab):
+    can_be_turned_off(lab)
+    servers = pg1, pg2 = lab.pair(synchronous=True)
+    pg1.configure({"wal_retrieve_retry_interval": "500ms"})
+    pg1.reload()
+    cluster = planned(lab, servers=servers, rate=20, **BY_COMMAND)
+    source = publisher_for(lab, pg1)
+    pg1.sql(f"alter subscription {SUBSCRIPTION} set (synchronous_commit = on)")
+    pg2.wait_for_sql("select srsubstate from pg_subscription_rel", "r", 60)
+    waiting = (
+        "from pg_stat_activity join pg_stat_subscription using (pid) where wait_event = 'SyncRep'"
+    )
+
+    hold_back(pg1, pg2)
+    end = source.sql("insert into prices values (1); select pg_current_wal_lsn()")
+    pg1.wait_for_sql(f"select pg_terminate_backend(pid) {waiting}", "t")
+    source.wait_for_sql(f"select confirmed_flush_lsn >= '{end}' from pg_replication_slots", "t")
+    lose_host(cluster)
+
+    assert takes_over(cluster)
+    source.sql("insert into prices values (0)")
+    pg2.wait_for_sql(f"{COUNT} where id = 0", "1", 90)
+    assert pg2.sql(COUNT) == "1"
+    report = lab.monitor.failoverd("report").stdout
+    assert "may have told its publisher" in report
+    assert "completed with possible data loss" in report
