@@ -150,7 +150,7 @@ def _has_all_seen_wal(machine: Machine) -> bool:
     """
     seen, kept = machine.memory.primary_lsn, machine.keeper_frozen
     ends = [frozen.position for frozen in machine.frozen.values()]
-    ends += filter(None, [machine.requested_position, kept and kept.end])
+    ends += filter(None, [machine.requested_position, None if kept is None else kept.end])
     return seen is not None and any(end >= seen for end in ends)
 
 

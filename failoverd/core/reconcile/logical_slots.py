@@ -80,7 +80,7 @@ def _track_awaited_slots(machine: Machine, policy: Policy) -> Machine:
     change, staying = machine.slot_changes.get(machine.primary_report.name), _usable_slots(primary)
     if change is not None and change.request.awaited is not None:
         staying &= set(change.request.awaited)
-    waits = {name: wait for name, wait in known.items() if wait is Wait.OWED}
+    waits: dict[str, Wait] = {name: wait for name, wait in known.items() if wait is Wait.OWED}
     for name in set(settings.awaited) - {HOLD_SLOT}:
         if _is_of_node(name, machine, policy):
             waits[name] = Wait.FOR_NODE

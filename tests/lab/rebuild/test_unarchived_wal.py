@@ -16,6 +16,8 @@ archive_command = 'test ! -e {SHARED}/down && cp %p {SHARED}/archive/%f'
 restore_command = 'test ! -e {SHARED}/down && cp {SHARED}/archive/%f %p'
 wal_keep_size = 32MB
 """
+ACCEPTS_GAP = {"accept_differences": ["warning:wal_consumers"]}
+"""Without this, the primary stays, and archives its WAL after the boot."""
 UNARCHIVED = (
     "select substr(name, 1, 24) from pg_ls_archive_statusdir() where name ~ '^[0-9A-F]{24}.ready'"
 )
@@ -35,6 +37,7 @@ def create_with_archive(cluster):
 
 def test_wal_that_only_the_rebooted_primary_has_is_archived_or_kept(lab):
     cluster = InstalledCluster.build(lab, create=create_with_archive)
+    cluster.reconfigure(ACCEPTS_GAP)
     (old, new), shared = cluster.servers, lab.directory / "shared"
     (shared / "down").touch()
     for _ in range(8):
@@ -84,6 +87,7 @@ def create_with_wal_on_another_disk(cluster):
 
 def test_unarchived_wal_that_does_not_fit_stays_on_its_own_disk(lab):
     cluster = InstalledCluster.build(lab, create=create_with_wal_on_another_disk)
+    cluster.reconfigure(ACCEPTS_GAP)
     old, new = cluster.servers
     (lab.directory / "shared/down").touch()
     for _ in range(12):
