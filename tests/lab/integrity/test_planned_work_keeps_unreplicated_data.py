@@ -174,8 +174,25 @@ def test_clean_stop_leaves_no_gap_in_an_archive_that_is_failing(lab):
     assert "WAL that a backup still needs" in lab.monitor.failoverd("status", check=False).stdout
     pg1.run(["touch", "/tmp/archive/up"])
     lab.monitor.failoverd("unfence", "pg1", "--yes", timeout_s=120)
-    pg1.wait_for_sql(f"select pg_stat_file('/tmp/archive/{first}', true) is not null", "t", 90)
+    pg1.wait_for_sql(f"select '{first}' in (select pg_ls_dir('/tmp/archive'))", "t", 90)
     assert pg2.in_recovery
+
+
+def test_table_that_was_last_seen_empty_is_only_a_possible_loss_of_a_lost_host(lab):
+    cluster = planned(lab, rate=20, **WITH_KEEPER)
+    wait_for_receivers(cluster.pg1)
+    cluster.pg1.sql("create unlogged table staging (id int)")
+    lab.monitor.failoverd("check", check=False, timeout_s=100)
+
+    for host in (lab.monitor, cluster.pg2, lab.app):
+        lab.part(cluster.pg1, host)
+
+    cluster.wait_until(
+        lambda: TABLE in lab.monitor.failoverd("report", check=False).stdout, 90, "it is named"
+    )
+    report = lab.monitor.failoverd("report").stdout
+    assert "completed with possible data loss" in report
+    assert "If it had rows" in report
 
 
 def test_failover_names_a_table_that_no_check_has_seen(lab):
