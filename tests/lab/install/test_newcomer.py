@@ -7,6 +7,7 @@ import re
 import pytest
 
 from tests.lab.harness.clusters.quick import would_work
+from tests.lab.harness.hosts.server import DATA_DIR
 from tests.lab.harness.hosts.service_monitor import ServiceMonitor
 from tests.lab.harness.operators.add_and_remove import Growing
 from tests.lab.harness.operators.newcomer import Newcomer, fixes, written
@@ -83,6 +84,15 @@ clusters:
 END
 failoverd grants --version 15 --password-file /etc/failoverd/password |
   ssh root@192.0.2.11 su - postgres -c psql
+for n in 1 2; do
+  failoverd host-program pg$n | ssh root@192.0.2.1$n 'cat > failoverd-host'
+  ssh root@192.0.2.1$n install -D -m 0755 failoverd-host /opt/failoverd/failoverd-host
+done
+"""
+
+BIND = """
+select format('alter system set primary_conninfo = %L',
+              current_setting('primary_conninfo') || ' sslmode=require channel_binding=require')
 """
 
 
@@ -108,6 +118,17 @@ def until_green(operator: Newcomer, text: str) -> str:
 @pytest.mark.campaign
 def test_fixes_from_check_complete_a_handwritten_configuration(lab):
     operator = Newcomer(lab)
-    assert operator.types(BY_HAND).returncode == 0
+    for host in map(operator.host, ("pg1", "pg2")):
+        create = "openssl req -x509 -nodes -subj /CN=x -keyout server.key -out server.crt"
+        host.run(["sh", "-ec", f"cd {DATA_DIR}; umask 077; {create}"], user="postgres")
+        host.sql("alter system set ssl = on")
+        if host.in_recovery:
+            host.sql(host.sql(BIND))
+        host.sql("select pg_reload_conf()")
+    by_hand = operator.types(BY_HAND)
+    assert by_hand.returncode == 0, by_hand.stderr
     output = until_green(operator, "failoverd check")
     assert warned(output) <= {*EXPECTED_WARNINGS, "not_covered", "primary_conninfo"}
+    operator.host("pg1").sql("alter system set ssl = off")
+    operator.host("pg1").sql("select pg_reload_conf()")
+    assert "cannot prove its identity" in operator.types("failoverd check").stdout
