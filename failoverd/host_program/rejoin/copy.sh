@@ -158,7 +158,10 @@ restore_backup() {
 		PROBLEM=$(find_copy_problem && find_wal_problem && move_restored_wal)
 	else
 		[ "$STOPPED_FOR" != cancel ] || fail_if_stopped "the restore"
-		PROBLEM="the restore command failed: $(complaint_of_log)"
+		# The message is public, and the operator's command may print a password.
+		PROBLEM="the restore command failed"
+		! { rm -f "$HOST_STATE/restore_output" && tail -c 65536 "$WORK/log" >"$HOST_STATE/restore_output"; } 2>/dev/null ||
+			PROBLEM="$PROBLEM; its output is in $HOST_STATE/restore_output on that host"
 		[ -z "$STOPPED_FOR" ] || PROBLEM=$(why_stopped "the restore command")
 	fi
 	[ -z "$PROBLEM" ]

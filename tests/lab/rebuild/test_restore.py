@@ -129,7 +129,10 @@ def test_restore_command_is_used_only_if_its_result_can_follow_the_primary(lab):
         cluster, "pg1"
     )
     restore_with("sh", "-c", "echo 'error: no backup'; exit 1")
-    assert "the restore command failed: error: no backup" in rebuilt(cluster, "pg1", "--in-place")
+    output = rebuilt(cluster, "pg1", "--in-place")
+    assert "the restore command failed; its output is in" in output
+    assert "error: no backup" not in output
+    assert (pg1.home / ".failoverd/restore_output").read_text() == "error: no backup\n"
     restore_with("sleep", "1000")
     assert "the restore command made no progress for 15 s" in rebuilt(cluster, "pg1", "--in-place")
     assert not pg1.processes("sleep")
