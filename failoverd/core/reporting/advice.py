@@ -19,6 +19,7 @@ from failoverd.core.diagnosis.diagnosis import (
 from failoverd.core.diagnosis.starting_standby import is_replay_stuck, start_obstacle
 from failoverd.core.diagnosis.stranded import has_unknown_upstream, is_stalled, lacks_upstream
 from failoverd.core.facts.values import NodeName, Now
+from failoverd.core.failover.planned_loss import loss_after_stop
 from failoverd.core.failover.preview import FailoverPreview
 from failoverd.core.failover.stalled_primary import time_to_failover_s, was_repeated
 from failoverd.core.policy import Choice, Policy, RejoinChoice
@@ -68,6 +69,9 @@ def expectation(
         return "No failover begins while it is being restarted."
     if preview.obstacles:
         return f"No automatic failover is possible now: {preview.obstacles[0]}."
+    losses = [loss_after_stop(machine, node, policy) for node in machine.standbys(policy)]
+    if losses and all(losses):
+        return f"There will be no automatic failover, because it would lose {losses[0]}."
     since = machine.memory.shutting_down_since
     if condition is FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER and since is not None:
         left_s = max(1.0, since + policy.recovery_limit_s - machine.primary_report.began_at)

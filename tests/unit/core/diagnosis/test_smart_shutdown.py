@@ -7,9 +7,11 @@ from dataclasses import replace
 from failoverd.core.diagnosis.outage import accepts_no_writes
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.dead_man import Phase
+from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
 from failoverd.core.failover.preview import preview_failover
 from failoverd.core.policy import Choice
 from failoverd.core.reporting.advice import expectation
+from failoverd.core.state.events import Observed
 from failoverd.core.state.states import Fencing, Suspect
 from tests.support.builders import PG2, PG3, says
 from tests.support.lease import UNATTENDED_TRIO, leased_cluster, primary, witness
@@ -33,6 +35,14 @@ def advice_of(cluster):
     machine, policy = cluster.machine, cluster.policy
     preview = preview_failover(machine, cluster.now, policy)
     return expectation(machine, preview, cluster.now, policy), way_out_of(cluster).command
+
+
+def test_advice_announces_no_promotion_that_would_lose_unlogged_rows():
+    cluster = leased_cluster()
+    rows = Inventory((Unreplicated(UnreplicatedKind.UNLOGGED_TABLE, "public.staging", "shop"),))
+    cluster.happens(Observed(cluster.machine.view, inventory=rows))
+    advice, _ = advice_of(cluster.sees(IN_USE, witness()).sees(IN_USE, witness()))
+    assert advice.startswith("There will be no automatic failover, because it would lose the rows")
 
 
 def test_advice_gives_the_time_left_and_the_command():
