@@ -160,7 +160,7 @@ restore_backup() {
 		[ "$STOPPED_FOR" != cancel ] || fail_if_stopped "the restore"
 		# The message is public, and the operator's command may print a password.
 		PROBLEM="the restore command failed"
-		! { rm -f "$HOST_STATE/restore_output" && tail -c 65536 "$WORK/log" >"$HOST_STATE/restore_output"; } 2>/dev/null ||
+		! tail -c 65536 "$WORK/log" | replace_file "$HOST_STATE/restore_output" 600 2>/dev/null ||
 			PROBLEM="$PROBLEM; its output is in $HOST_STATE/restore_output on that host"
 		[ -z "$STOPPED_FOR" ] || PROBLEM=$(why_stopped "the restore command")
 	fi
