@@ -206,7 +206,8 @@ def load(file: Path, *, check_files: bool = True, text: str | None = None) -> Co
         messages += invalid
         configuration = _well_formed_part(document.data)
     if configuration is not None and check_files:
-        clusters = {name: with_existing_role(c) for name, c in configuration.clusters.items()}
+        daemon = _with_user_paths(configuration).daemon
+        clusters = {n: with_existing_role(n, c, daemon) for n, c in configuration.clusters.items()}
         configuration = configuration.model_copy(update={"clusters": clusters})
     if configuration is not None:
         problems = [*checks.check_together(configuration), *checks.check_paths(configuration)]

@@ -5,15 +5,24 @@ from __future__ import annotations
 import os
 
 from failoverd.config.daemon_section import Daemon
+from failoverd.config.encryption import Stage, is_converted, stored_stage
 from failoverd.config.models import Cluster, Keeper, Replication
 from failoverd.core.facts.keeper import is_keeper
 
 
-def with_existing_role(cluster: Cluster) -> Cluster:
-    """Return the section without the default replication role, if `setup` has yet to create it."""
+def with_existing_role(name: str, cluster: Cluster, daemon: Daemon) -> Cluster:
+    """Return the section without the default replication role, if `setup` has yet to create it.
+
+    An earlier release had no such default, so the file beside its cluster belongs to another one.
+    """
     role, written = cluster.replication, cluster.replication.model_fields_set
-    is_required = written & {"user", "password", "password_file"} or cluster.keeper is not None
-    if is_required or os.access(role.password_file or "", os.F_OK):
+    if written & {"user", "password", "password_file"} or cluster.keeper is not None:
+        return cluster
+    if os.access(role.password_file or "", os.F_OK) and (
+        "replication" in cluster.model_fields_set
+        or is_converted(name, cluster)
+        or stored_stage(name, cluster, daemon) is not Stage.INHERITED
+    ):
         return cluster
     # Unlike `model_copy`, this does not mark the keys as written.
     keys = {**dict(role), "user": "", "password_file": None}

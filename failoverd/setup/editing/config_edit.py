@@ -14,7 +14,7 @@ import yaml
 from failoverd.config.document import ConfigurationErrors, Place, read
 from failoverd.config.load import load
 from failoverd.config.models import Cluster, Configuration
-from failoverd.config.replication import with_replication
+from failoverd.config.replication import with_existing_role, with_replication
 from failoverd.durable_file import exists
 from failoverd.setup.editing.missing_lines import CONFIG
 from failoverd.setup.editing.templates import NO_TEMPLATES, Templates
@@ -40,6 +40,11 @@ class ConfigEdit:
     templates: Templates = NO_TEMPLATES
     is_managed: bool | None = None
     """Whether the daemon manages the replication, or None if `cluster` is only what is written."""
+
+    @property
+    def has_replication_role(self) -> bool:
+        cluster = with_existing_role(self.name, self.cluster, load_text(self.before).daemon)
+        return bool(cluster.replication.user)
 
     def with_replication(self, *, is_managed: bool) -> ConfigEdit:
         """Fill in the `synchronous` and `keeper` that are in effect, also after further edits."""

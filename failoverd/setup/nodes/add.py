@@ -12,7 +12,6 @@ from dataclasses import replace
 import click
 
 from failoverd.config.models import Cluster
-from failoverd.config.replication import with_existing_role
 from failoverd.core.facts.reserved_names import slot_name
 from failoverd.observability.documents import Status
 from failoverd.setup.editing.config_edit import read_configuration
@@ -178,7 +177,7 @@ def _create(addition: Addition) -> None:
 
 
 def _refuse_unless_daemon_copies(session: Session) -> None:
-    if not with_existing_role(session.configuration.cluster).replication.user:
+    if not session.configuration.has_replication_role:
         raise SetupError(
             "copying the data needs a replication role. Unless"
             f' {session.configuration.file} sets replication.user to "", this creates one:'

@@ -10,7 +10,6 @@ from failoverd.config.encryption import requires_tls
 from failoverd.config.grants import predefined_roles
 from failoverd.config.models import Cluster
 from failoverd.config.policy import node_settings
-from failoverd.config.replication import with_existing_role
 from failoverd.core.failover.sync_setting import NOBODY, format_setting
 from failoverd.setup.editing.config_edit import ConfigEdit
 from failoverd.setup.execution.run_steps import what_is_left
@@ -226,7 +225,7 @@ def _plan_copy(
     problems = requirements.problems(needs, empty, is_resumed=True)
     override = f"To accept that: failoverd add {shell_word(old.name)} --allow-other-collation"
     problems += [f"{text} {override}" for text in requirements.collation_differences(needs, empty)]
-    if not with_existing_role(edit.cluster).replication.user:
+    if not edit.has_replication_role:
         problems.append("No replication role is configured, so create and start the standby.")
     if problems:
         raise SetupError(*problems)

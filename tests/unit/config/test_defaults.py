@@ -76,15 +76,33 @@ def test_default_password_file_belongs_only_to_the_default_role(keys, user, file
     assert (role.user, str(role.password_file)) == (user, file)
 
 
+def with_default_role(folder):
+    """Return a cluster whose default files are in this folder, and its daemon's section."""
+    text = f"daemon: {{state_dir: {folder}}}\n{NODES}    ssh: {{known_hosts: {folder}/hosts}}\n"
+    configuration = load_text(text)
+    cluster = configuration.clusters["main"]
+    vars(cluster)["replication"] = Replication.model_construct(
+        set(), password_file=folder / "replication"
+    )
+    return cluster, configuration.daemon
+
+
 def test_default_role_is_used_only_once_its_password_file_exists(tmp_path):
-    cluster, file = load_text(NODES).clusters["main"], tmp_path / "replication"
-    role = Replication.model_construct(set(), password_file=file)
-    cluster = cluster.model_copy(update={"replication": role})
-    without_role = with_existing_role(cluster)
+    cluster, daemon = with_default_role(tmp_path)
+    without_role = with_existing_role("main", cluster, daemon)
     assert not to_policy(without_role).can_rejoin
     assert without_role.model_dump(exclude_unset=True) == cluster.model_dump(exclude_unset=True)
-    file.touch()
-    assert to_policy(with_existing_role(cluster)).can_rejoin
+    (tmp_path / "replication").touch()
+    assert to_policy(with_existing_role("main", cluster, daemon)).can_rejoin
+
+
+def test_inherited_cluster_gets_no_other_clusters_password_before_its_conversion(tmp_path):
+    cluster, daemon = with_default_role(tmp_path)
+    for name in ("replication", "main.inherited"):
+        (tmp_path / name).touch()
+    assert with_existing_role("main", cluster, daemon).replication.password_file is None
+    (tmp_path / "main.encrypted").touch()
+    assert to_policy(with_existing_role("main", cluster, daemon)).can_rejoin
 
 
 def test_default_ladder_is_valid_without_a_standby_to_promote():
