@@ -36,6 +36,8 @@ def trial_differences(pair: Pair) -> Iterator[Difference]:
         kind, _, name = key.partition(":")
         if primary == standby or (primary.error and standby.error) or _is_absent(pair, kind, name):
             continue
+        if kind == _VERSIONS and not _uses_same_collations(pair, name):
+            continue
         subject = f"the {_NOUNS.get(kind, kind)} {name}"
         if standby.error:
             yield Difference(
@@ -74,7 +76,14 @@ def are_collations_compared(pair: Pair) -> bool:
     )
     keys = [key for key in pair.primary.trials if key.startswith(f"{_VERSIONS}:")]
     is_complete = not (pair.primary.uninspected_databases or pair.standby.uninspected_databases)
-    return is_complete and bool(keys) and (primary & standby).issuperset(keys)
+    is_replayed = all(_uses_same_collations(pair, key.partition(":")[2]) for key in keys)
+    return is_complete and is_replayed and bool(keys) and (primary & standby).issuperset(keys)
+
+
+def _uses_same_collations(pair: Pair, database: str) -> bool:
+    """Return whether the standby has replayed each change to the collations that are in use."""
+    unshared = pair.primary.trials.keys() ^ pair.standby.trials.keys()
+    return not any(key.startswith(f"collation:{database}.") for key in unshared)
 
 
 def _is_absent(pair: Pair, kind: str, name: str) -> bool:

@@ -207,6 +207,14 @@ async def test_what_fails_only_in_use_is_found(installation, primary, standby):
     assert not list(standby.data_dir.glob("pgsql_tmp*"))
 
 
+async def test_collation_that_the_standby_has_yet_to_replay_is_no_difference(primary, standby):
+    if not postgres.sql(primary, "select 1 from pg_collation where collname = 'de-x-icu'"):
+        pytest.skip("this PostgreSQL was built without ICU")
+    postgres.sql(standby, "select pg_wal_replay_pause()")
+    postgres.sql(primary, 'create table names (name text collate "de-x-icu")')
+    assert not unexpected(await comparison_of(primary, standby))
+
+
 async def test_named_pipe_of_a_foreign_table_is_not_opened(primary):
     os.mkfifo(primary.data_dir / "feed", 0o644)
     postgres.sql(

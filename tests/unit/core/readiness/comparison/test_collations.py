@@ -35,3 +35,12 @@ def test_comparison_decides_whether_a_standby_has_another_collation(
     seen = view(healthy(collations="2.36"), streaming(collations=library), None, 100)
     nodes = nodes_with_other_collation(memory, seen, {PG2: compare(pair_of("trials", *trials))})
     assert (PG2 in nodes) is (was_unfit if is_unfit is None else is_unfit)
+
+
+@pytest.mark.parametrize(("library", "is_unfit"), [("2.36", False), ("2.41", True)])
+def test_libraries_decide_until_the_standby_has_replayed_a_new_collation(library, is_unfit):
+    standby = {VERSIONS: Trial("2.36"), ORDER: Trial("a B")}
+    primary = {**standby, VERSIONS: Trial("153.120 2.36"), "collation:shop.de-x-icu": Trial("a B")}
+    seen = view(healthy(collations="2.36"), streaming(collations=library), None, 100)
+    comparisons = {PG2: compare(pair_of("trials", primary, standby))}
+    assert (PG2 in nodes_with_other_collation(Memory(PG1), seen, comparisons)) is is_unfit
