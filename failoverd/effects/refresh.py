@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
 from failoverd.config.conninfo import NotUnderstood, parse_conninfo
@@ -13,11 +13,11 @@ from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginPurpos
 from failoverd.core.state.effects import Refresh
 from failoverd.core.state.results import Refreshed
 from failoverd.effects.attempt import Attempt
-from failoverd.effects.conninfo import passfile_line
+from failoverd.effects.conninfo import PASSFILE, passfile_line, write_conninfo
 from failoverd.effects.context import EffectContext, Node
-from failoverd.effects.credentials import try_login
+from failoverd.effects.credentials import try_credentials, try_login
 from failoverd.effects.logins import TrialLogin
-from failoverd.effects.repoint import CONNINFO, own_setting
+from failoverd.effects.repoint import CONNINFO, SLOT, follow, own_setting
 from failoverd.text import listed, size, visible
 
 LIMIT_S = 8.0
@@ -84,6 +84,9 @@ async def _refresh_passfile(attempt: Attempt) -> str:
         own = parse_conninfo(own_setting(CONNINFO, None, current))
     except NotUnderstood as error:
         raise attempt.not_done(str(error)) from None
+    role = attempt.node.replication
+    if role is not None and own.get("user") != role.user:
+        return await _take_replication_role(attempt, own, own_setting(SLOT, None, current))
     secret = _replication_password(attempt.node)
     login = TrialLogin(LoginPurpose.RECONNECT, None, {**own, "password": secret})
     trial = await try_login(attempt, login)
@@ -95,6 +98,18 @@ async def _refresh_passfile(attempt: Attempt) -> str:
     if answer.field("verdict") != "refreshed":
         return f"The password file of {attempt.name} was left as it is"
     return f"Stored the new replication password on {attempt.name}"
+
+
+async def _take_replication_role(attempt: Attempt, own: Mapping[str, str], slot: str) -> str:
+    """Replace the role of a standby whose password file, the only copy, has been deleted."""
+    host, port = own.get("host"), own.get("port", "5432")
+    nodes = attempt.context.nodes.values()
+    upstream = next((n for n in nodes if port.isdecimal() and n.is_at(host, int(port))), None)
+    credentials = upstream and await try_credentials(attempt, write_conninfo(own), upstream)
+    if not (credentials and credentials.fallback):
+        raise attempt.not_done(f"{PASSFILE} is missing, and its role could not be replaced")
+    await follow(attempt, credentials.fallback, slot, None)
+    return f"{PASSFILE} was missing, so {attempt.name} now logs in {credentials.note}"
 
 
 async def _switch_wal(attempt: Attempt) -> str:

@@ -137,13 +137,13 @@ verb_refresh_limit() {
 	finish 0 refreshed ""
 }
 
-# Succeed if this standby logs in as FD_role with our password file, which is missing or outdated.
+# Succeed if this standby logs in with our password file, which is missing, or outdated for FD_role.
 has_outdated_passfile() {
 	[ -n "$FD_secret_passfile" ] && [ -e "$DATA/standby.signal" ] || return 1
 	{ IFS= read -r stored_line <"$DATA/$PASSFILE"; } 2>/dev/null || stored_line=
 	[ "$stored_line" != "$FD_secret_passfile" ] || return 1
 	used_conninfo=$(grep -s '^primary_conninfo' "$DATA/postgresql.auto.conf" | tail -n 1 | tr -s "'" ' ' | sed 's/= /=/g')
-	case $used_conninfo in *[\ =]"user=$FD_role "*) ;; *) return 1 ;; esac
+	case $used_conninfo in *[\ =]"user=$FD_role "*) ;; *) [ -z "$stored_line" ] || return 1 ;; esac
 	case $used_conninfo in *' password='*) return 1 ;; *[\ =]"passfile=$PASSFILE "*) ;; *) return 1 ;; esac
 }
 

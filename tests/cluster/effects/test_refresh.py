@@ -278,6 +278,29 @@ async def test_standby_gets_a_new_password_once_its_upstream_accepts_it(primary,
     wait_until(lambda: postgres.sql(primary, streams) == "1", "the standby has reconnected")
 
 
+async def test_standby_takes_the_replication_role_once_its_own_password_file_is_gone(
+    primary, standby, tmp_path
+):
+    context = stream_with_password_file(primary, standby, tmp_path / "replication")
+    postgres.sql(primary, "create role other login replication password 'old';")
+    rules = primary.data_dir / "pg_hba.conf"
+    rules.write_text(f"host replication other 127.0.0.1/32 scram-sha-256\n{rules.read_text()}")
+    postgres.sql(primary, "select pg_reload_conf();")
+    node = context.nodes[PG2]
+    node = replace(node, replication=node.replication.model_copy(update={"user": "other"}))
+    context = replace(context, nodes={**context.nodes, PG2: node})
+    assert not await outdated(standby, **passfile_arguments(node))
+
+    shutil.rmtree(standby.data_dir / "pgsql_tmp")
+
+    assert await outdated(standby, **passfile_arguments(node)) == {Derived.PASSFILE}
+    result = await refresh(standby, Derived.PASSFILE, context)
+    assert isinstance(result, Refreshed), result
+    assert not await outdated(standby, **passfile_arguments(node))
+    streams = "select count(*) from pg_stat_replication where usename = 'other';"
+    wait_until(lambda: postgres.sql(primary, streams) == "1", "the standby has reconnected")
+
+
 async def test_repointing_before_the_refresh_keeps_the_password_in_the_file(
     primary, standby, tmp_path
 ):
