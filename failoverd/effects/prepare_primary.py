@@ -13,7 +13,13 @@ from dataclasses import replace
 from failoverd.core.diagnosis.consumer_slots import FOR_REJOIN, consumer_slots, slots_to_inherit
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.reserved_names import SLOT_NAME, slot_name
-from failoverd.core.facts.unreplicated import UNLOGGED, Inventory
+from failoverd.core.facts.unreplicated import (
+    UNLOGGED,
+    UNREAD,
+    Inventory,
+    Unreplicated,
+    UnreplicatedKind,
+)
 from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness.end_to_end import Reach, Verification
 from failoverd.core.state.effects import PreparePrimary, SetSynchronous
@@ -137,7 +143,8 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
 async def _emptied_relations(attempt: Attempt) -> Inventory | None:
     """Look up the unlogged relations that the promotion has reset, unless none held data.
 
-    The catalog is replicated, so this finds even a table that no inspection has seen.
+    The catalog is replicated, so this finds even a table that no inspection has seen. If the
+    lookup fails, the result is a possible loss.
     """
     losses = (loss for loss in attempt.context.memory.losses if loss.new_primary == attempt.name)
     loss = next((loss for loss in losses if loss.awaits_names), None)
@@ -146,9 +153,15 @@ async def _emptied_relations(attempt: Attempt) -> Inventory | None:
     request = {"mode": "emptied", "pages": " ".join(loss.unlogged_files), "address": ""}
     answer = await attempt.ask("readiness", NAMES_S + 5, seconds=f"{NAMES_S:.0f}", **request)
     inventory = parse_inventory(answer.fields)
-    if inventory is not None and not loss.unlogged_files:
-        inventory = inventory.doubted(loss.objects)
-    return inventory and inventory.only(UNLOGGED)
+    known = loss.objects.only(UNLOGGED)
+    if inventory is None:
+        is_settled = loss.unlogged_files or answer.field("init_forks") == "none"
+        unread = Unreplicated(UnreplicatedKind.UNINSPECTED_DISK, UNREAD[0])
+        return None if is_settled else known.plus([unread])
+    if not loss.unlogged_files:
+        inventory = inventory.doubted(known)
+    uninspected = {item.name for item in inventory.of_kind(UnreplicatedKind.UNINSPECTED_DATABASE)}
+    return inventory.only(UNLOGGED).plus(i for i in known.objects if i.database in uninspected)
 
 
 async def _retain_for_lost_nodes(attempt: Attempt, slots: set[str], limit_bytes: int | None) -> str:

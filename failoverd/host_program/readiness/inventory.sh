@@ -6,6 +6,7 @@
 # unlogged=[DATABASE, TABLES, COUNT, SEQUENCES]
 #                                   on a primary: the unlogged relations that hold data, in one line
 #                                   for each database that was inspected
+# init_forks=none                   the files show that there is no unlogged relation at all
 # missing_extension=DATABASE.NAME   an installed extension whose files this host lacks
 # database_count=COUNT              followed by one line `inspected=` for each database that was
 #
@@ -23,6 +24,7 @@ say_databases() {
 			[ "${oids##*,}" = "${fork##*/}" ] || oids=$oids,${fork##*/}
 		done
 		has_unlogged="oid in ($oids)"
+		[ -n "$forks" ] || say init_forks none
 	else
 		has_unlogged=datallowconn
 	fi
