@@ -396,7 +396,8 @@ class Limits(Section):
     stop_fast: Span = duration("5s")
     """How long fencing waits for a clean shutdown before it sends SIGQUIT.
 
-    It counts toward `fence`, and applies only if the server may still respond.
+    It counts toward `fence`, and applies only if the server may still respond. A switchover waits
+    longer for unlogged data.
     """
     stop_immediate: Span = duration("2s")
     """How long fencing waits after SIGQUIT before it sends SIGKILL. It counts toward `fence`."""
@@ -465,6 +466,7 @@ class Replication(Section):
 
     `failoverd grants --replication ROLE` prints the SQL. Switchover and rejoin require this role.
     Unless you write it, its password or `keeper`, it is used only if `password_file` exists.
+    After an upgrade from 0.5.0, `failoverd setup` must also have converted the cluster.
     """
     password_file: AbsolutePath | None = Path("/etc/failoverd/replication")
     """File on the daemon's host that contains only the password.

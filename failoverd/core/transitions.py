@@ -278,13 +278,8 @@ def fencing(
             if machine.promotion_requested:
                 return replace(state, mode=effects.StopMode.FAST, attempt=state.attempt + 1)
             return Reverting(state.primary, False, None, evidence.sentence)
-        case Replied(effect=effects.Fence(), result=results.EffectFailed() as failed) if (
-            must_go_back(state, failed, machine)
-        ):
-            # The primary was healthy when it was told to stop, so restart it even without a proof.
-            return Reverting(state.primary, True, None, failed.evidence.sentence)
         case Replied(effect=effects.Fence(), result=results.EffectFailed() as failed):
-            return _after_failed_fence(state, failed, machine, now)
+            return _after_failed_fence(state, failed, machine, now, policy)
         case _ if state.retires is not None and machine.view.report(state.retires).writable:
             return replace(state, retires=None, attempt=state.attempt + 1)
         case _ if state.retires is not None and state.retires not in policy.nodes:
@@ -294,8 +289,15 @@ def fencing(
 
 
 def _after_failed_fence(
-    state: Fencing, failed: results.EffectFailed, machine: Machine, now: Now
-) -> Blocked:
+    state: Fencing, failed: results.EffectFailed, machine: Machine, now: Now, policy: Policy
+) -> Fencing | Reverting | Blocked:
+    if failed.reason == results.STILL_STOPPING:
+        since = machine.stopping_since
+        if since is not None and now.monotonic - since <= policy.recovery_limit_s:
+            return replace(state, attempt=state.attempt + 1)
+    elif must_go_back(state, failed, machine):
+        # The primary was healthy when it was told to stop, so restart it even without a proof.
+        return Reverting(state.primary, True, None, failed.evidence.sentence)
     stale_epoch = failed.reason == results.STALE_EPOCH
     # Allow salvage again: by the time the node can be fenced, its disk may be readable too.
     state = replace(state, incident=replace(state.incident, not_salvaged=()))

@@ -19,6 +19,7 @@ from failoverd.core.facts.values import NodeName
 from failoverd.core.failover.adoption import measurement
 from failoverd.core.failover.dead_man_fence import standbys_counted_on
 from failoverd.core.failover.logical_slots import restarted_for_slots
+from failoverd.core.failover.planned_loss import must_keep_unlogged
 from failoverd.core.failover.redirection import close_effects, pause_effects, redirect_effects
 from failoverd.core.failover.salvage import (
     history_to_cross,
@@ -317,7 +318,7 @@ def fencing_effects(
     incident = state.incident
     fence = effects.Fence(
         state.primary, state.mode, machine.epoch, 0, state.wal_from, incident.keep_power_on,
-        incident.is_forced,
+        incident.is_forced, must_keep_unlogged(incident, machine, policy),
     )  # fmt: skip
     concurrent = freezes_beside_fence(state, machine)
     if not machine.promotion_requested:

@@ -28,7 +28,13 @@ from failoverd.core.facts.evidence import (
 )
 from failoverd.core.facts.values import NodeName
 from failoverd.core.state.effects import Fence, StopMode
-from failoverd.core.state.results import DEAD_MAN_VOID, STALE_EPOCH, Fenced, StillAlive
+from failoverd.core.state.results import (
+    DEAD_MAN_VOID,
+    STALE_EPOCH,
+    STILL_STOPPING,
+    Fenced,
+    StillAlive,
+)
 from failoverd.effects.attempt import LAST_LOOK_S, LOOK_LIMIT_S, Attempt, CommandLog, failure_text
 from failoverd.effects.context import ACT_LIFETIME_S, NOT_LEADING, EffectContext, Node
 from failoverd.effects.dead_man import centiseconds
@@ -129,7 +135,11 @@ async def fence(effect: Fence, context: EffectContext) -> Fenced | StillAlive:
     raise attempt.not_done(sentence, reason, advice(node))
 
 
-_REASONS = {AfterNoProof.NUMBERED_ANEW: STALE_EPOCH, AfterNoProof.VOID: DEAD_MAN_VOID}
+_REASONS = {
+    AfterNoProof.NUMBERED_ANEW: STALE_EPOCH,
+    AfterNoProof.VOID: DEAD_MAN_VOID,
+    AfterNoProof.LATER: STILL_STOPPING,
+}
 
 
 def _why_skip(rung: AnyRung, effect: Fence, attempt: Attempt) -> str:
@@ -310,6 +320,7 @@ async def stop(effect: Fence, attempt: Attempt, *, began_at: float | None = None
     _check_same_server(before, attempt)
     arguments = {"mode": str(effect.mode), **_wal_arguments(effect, context)}
     arguments |= consumer_arguments(consumers)
+    arguments |= {"method": "keep_unlogged"} if effect.keeps_unlogged else {}
     if allowance_s := context.slowness_allowance_s(node.name):
         # Unlike a start or a promotion, a late stop cannot add a primary.
         arguments["expires"] = centiseconds(before.uptime_s + ACT_LIFETIME_S + allowance_s / 2)
@@ -379,6 +390,8 @@ def _probe_timeout_s(effect: Fence, context: EffectContext, node: Node) -> float
 def _next_step_after_failure(answer: HostAnswer) -> AfterNoProof:
     if answer.exit_status == HostExit.STALE_EPOCH:
         return AfterNoProof.NUMBERED_ANEW
+    if answer.field("verdict") == STILL_STOPPING:
+        return AfterNoProof.LATER
     return AfterNoProof.NO_FURTHER if answer.exit_status in NOT_TO_BE_FENCED else AfterNoProof.ON
 
 

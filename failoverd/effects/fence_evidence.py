@@ -39,6 +39,8 @@ class AfterNoProof(enum.StrEnum):
 
     Waiting longer would not change that.
     """
+    LATER = "later"
+    """Stop fencing, because any other method would empty the unlogged tables."""
     NO_FURTHER = "no further"
     """Stop, because the server must not be fenced.
 

@@ -12,7 +12,7 @@ from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness.comparison.difference import Consequence
 from failoverd.core.readiness.comparison.setting_rules import rule_for
 from failoverd.core.state.effects import StopAndStart
-from failoverd.core.state.results import NOT_STARTED, Restarted
+from failoverd.core.state.results import NOT_STARTED, STILL_STOPPING, Restarted
 from failoverd.core.state.rolling_restart import NextStart
 from failoverd.effects.attempt import ROLE, Attempt, failure_text
 from failoverd.effects.context import EffectContext
@@ -159,6 +159,8 @@ async def _restart(attempt: Attempt, effect: StopAndStart) -> Restarted:
         fast_seconds=str(_clean_stop_s(effect.node, attempt.context)),
         **timeline_to_follow(attempt.context),
     )
+    if answer.field("verdict") == STILL_STOPPING:
+        raise attempt.not_done(failure_text(answer), STILL_STOPPING)
     if not answer.done:
         has_answered = answer.outcome is Outcome.OK and answer.exit_status != HostExit.EXPIRED
         is_final = has_answered and answer.field("verdict") != "busy"

@@ -18,9 +18,10 @@ def track_planned_stop(memory: Memory, primary: NodeReport) -> Memory:
     if facts is not None and not facts.processes and facts.control_state is ControlState.SHUT_DOWN:
         is_stopping = is_stopping or not facts.unit_crashed
         inventory = inventory.with_files(facts.unlogged_files)
-    elif facts is not None and facts.processes and facts.postmaster_status == "stopping":
-        is_stopping = True
-        if facts.unlogged_files != UNREAD:  # A hung disk must not hold up the failover.
+    elif facts is not None and facts.processes:
+        is_stopping = is_stopping or facts.postmaster_status == "stopping"
+        # A hung disk must not hold up the failover.
+        if is_stopping and facts.unlogged_files != UNREAD:
             inventory = inventory.with_files(facts.unlogged_files)
     memory = memory if inventory == memory.inventory else replace(memory, inventory=inventory)
     if is_stopping:

@@ -465,7 +465,7 @@ class HostFacts:
     full_directory: str = stored("", added=True)
     """The state or data directory, if a routine probe found it full and short of spare files."""
     oldest_wal: Lsn | None = stored(None, added=True)
-    """Where the WAL in pg_wal begins. It is read only while some standby does not stream."""
+    """Where the WAL in pg_wal begins. It is read during a stall, and routinely on a standby."""
     missing_safeguards: frozenset[Safeguard] | None = stored(None, added=True)
     """The safeguards that are not in place, or None if this probe did not verify them."""
     is_restoring: bool = stored(False, added=True)
@@ -502,7 +502,7 @@ class HostFacts:
     has_disk_fault: bool = stored(False, added=True)
     """Whether a synced test write has failed or hung. It is tried while the primary is stalled."""
     unlogged_files: tuple[str, ...] | None = stored(None, added=True)
-    """The files that hold unlogged data. Only a primary that stops or is down is searched."""
+    """The files that hold unlogged data. A primary is searched from its shutdown on."""
     unarchived_from: Lsn | None = stored(None, added=True)
     """Where the WAL begins that a primary has not archived, once it has been shut down."""
 

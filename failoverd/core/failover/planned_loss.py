@@ -48,6 +48,13 @@ def must_keep_everything(incident: Incident, machine: Machine) -> bool:
     return (incident.trigger is Trigger.SWITCHOVER or follows_stop) and not incident.lose_slots
 
 
+def must_keep_unlogged(incident: Incident, machine: Machine, policy: Policy) -> bool:
+    """Return whether the fence must let a slow shutdown write the unlogged data."""
+    is_accepted = UnreplicatedKind.UNLOGGED_TABLE.check in policy.accepted_losses
+    is_undoable = incident.trigger is Trigger.SWITCHOVER and not machine.promotion_requested
+    return is_undoable and not (is_accepted or incident.lose_slots)
+
+
 def unlogged_loss(inventory: Inventory, policy: Policy) -> Inventory:
     return inventory.only(UNLOGGED).unaccepted(policy.accepted_losses)
 

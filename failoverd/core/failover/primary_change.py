@@ -91,7 +91,9 @@ def after_promotion(
         slots_owed=(*slots_to_inherit(machine.memory), *_slot_for_old_primary(machine)),
         keep_from=machine.memory.keep_from
         and kept_across(machine, state.confirmed.switch_point or machine.requested_position),
-        inventory=machine.memory.inventory.without(UnreplicatedKind.LOGICAL_SLOT),
+        inventory=machine.memory.inventory.without(UnreplicatedKind.LOGICAL_SLOT).without(
+            UnreplicatedKind.UNLOGGED_FILE
+        ),
         seen_healthy=True,
     )
     is_planned = trigger == "switchover" or is_adopted

@@ -173,6 +173,9 @@ def _after_reply(
             why = f"{plan.node} could not be restarted: {result.evidence.sentence}"
             if result.reason == results.NOT_STARTED:
                 return _stop_rolling_restart(machine, plan, as_sentence(why), now)
+            if result.reason == results.STILL_STOPPING:
+                until = WallTime(now.wall + STEP_LIMIT_S + policy.limits.start_s)
+                plan = replace(plan, until=until)
             retry_at = in_seconds(now, RETRY_S)
             retry = replace(plan, attempt=plan.attempt + 1, retry_at=retry_at, failure=why)
             return replace(machine, rolling_restart=retry)

@@ -53,6 +53,8 @@ class Fence:
     """
     is_forced: bool = stored(False, added=True)
     """Whether to go on even if the server responds."""
+    keeps_unlogged: bool = stored(False, added=True)
+    """Whether to let a slow shutdown go on while it has yet to write unlogged data."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -291,6 +291,9 @@ STALE_EPOCH = "stale_epoch"
 Another daemon, or a later failover, has acted on that host.
 """
 
+STILL_STOPPING = "still_stopping"
+"""Failure code: the shutdown has yet to write unlogged data, so it was not interrupted."""
+
 DEAD_MAN_VOID = "dead_man_void"
 """Failure code: the dead-man switch cannot show that the primary has stopped.
 

@@ -31,6 +31,16 @@ stop_fast() {
 	wait_for "$((fast_until - NOW))" 0.02 is_empty
 }
 
+# An immediate shutdown empties the unlogged relations, which only the shutdown checkpoint writes. Succeed
+# if a shutdown has yet to do that. The daemon then repeats its request, because no call may last so long.
+is_writing_unlogged_data() {
+	find_postmaster && [ "$PID_FILE_STATUS" = stopping ] || return 1
+	read_control
+	[ "$CONTROL_STATE" != 'shut down' ] && [ "$(say_unlogged_files 2)" != unlogged_files= ]
+}
+
+finish_still_stopping() { not_done still_stopping "the server is still shutting down, and has unlogged data to write"; }
+
 # Do an immediate shutdown. Fail at once if a process is suspended, because SIGQUIT would stay
 # pending.
 stop_immediately() {
@@ -79,6 +89,7 @@ verb_stop() {
 	guard_or_finish scan # scan again: a server started before the guard existed can write
 	[ "$under_guard" = no ] || stopped_under_guard
 	if [ -n "$PROCESSES" ] && [ "$FD_mode" = fast ] && ! some_are_stopped; then stop_fast; fi
+	[ -z "$PROCESSES" ] || [ "$FD_method" != keep_unlogged ] || ! is_writing_unlogged_data || finish_still_stopping
 	[ -z "$PROCESSES" ] || delay_shutdown wal_needed # Only a clean shutdown sends all WAL.
 	[ -z "$PROCESSES" ] || [ "$FD_mode" = dead_only ] || stop_immediately
 	[ -z "$PROCESSES" ] || kill_all

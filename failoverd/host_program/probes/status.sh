@@ -25,7 +25,7 @@ facts() {
 	if [ -n "$SEEN_OWNER" ]; then say epoch_owned yes; else say epoch_owned no; fi
 	[ ! -e "$DATA/recovery.signal" ] || say restoring yes
 	case $GUARD:$BOOT_ID in "ours:$GUARD_BOOT_ID"*) ;; ours:*) say guard_predates_boot yes ;; esac
-	! is_host_shutting_down || say shutting_down yes
+	if is_host_shutting_down; then IS_LEAVING=yes && say shutting_down yes; else IS_LEAVING=no; fi
 	if [ -e "$LEASE/responder/standby" ]; then say responder closed; elif [ -d "$LEASE/responder" ]; then say responder open; fi
 	say_processes
 }
@@ -204,12 +204,12 @@ verb_status() {
 	facts
 	say_own_timeline
 	[ -n "$PROCESSES" ] || say_if_half_overwritten
-	case $GUARD:${PROCESSES:+$PID_FILE_STATUS}:$CONTROL_STATE in
-	'none::shut down') say_unlogged_files 2 ;;
-	none:stopping:*) say_unlogged_files 0.5 ;;
+	# A host that is shutting down may be gone before its server is seen to stop.
+	case $IS_LEAVING:$GUARD:${PROCESSES:+$PID_FILE_STATUS}:$CONTROL_STATE in
+	*':none::shut down') say_unlogged_files 2 ;;
+	*:none:stopping:* | yes:none:ready:* | yes:ours:stopping:*) say_unlogged_files 0.5 ;;
 	esac
 	[ "$CONTROL_STATE" != 'shut down' ] || say_oldest_segment unarchived_from "$DATA/pg_wal/archive_status" .ready
-	[ "$CONTROL_STATE:$GUARD:$FD_explain_stall" != 'in archive recovery:none:' ] || say_oldest_wal
 	say_if_archive
 	say_dead_man
 	[ -z "$FD_explain_silence" ] || say_why_silent
@@ -220,6 +220,7 @@ verb_status() {
 		say_full_directories
 		say_safeguards
 		say_outdated
+		[ "$GUARD" = none ] || [ -n "$FD_explain_stall" ] || say_oldest_wal
 	fi
 	if [ -n "$FD_explain_stall" ] && [ -n "$PROCESSES" ]; then
 		say_oldest_wal

@@ -86,15 +86,16 @@ verb_stop_and_start() {
 	is_number "$FD_since" || cannot "the argument since, which identifies the restart, is not a number"
 	may_act scan
 	[ -z "$OTHER_MANAGER" ] || finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server"
-	last_restart=$HOST_STATE/$SYSTEM_IDENTIFIER.$FD_port.restart
+	last_restart=$HOST_STATE/$SYSTEM_IDENTIFIER.$FD_port.restart stopping_note=stopping,$FD_since,$BOOT_ID
 	if [ "$(read_note "$last_restart")" = "$FD_since" ] && wait_for 500 0.1 has_postmaster; then
 		finish 0 started ""
 	fi
 	read_guard
 	case $FD_mode in
 	primary)
-		# Only the verb `restart` checks whether it is safe to start a primary that is down.
-		find_postmaster || refuse_restart "the server is not running"
+		# Only the verb `restart` checks whether it is safe to start a primary that is down, unless an
+		# earlier call has left it shutting down.
+		find_postmaster || [ "$(read_note "$last_restart")" = "$stopping_note" ] || refuse_restart "the server is not running"
 		[ "$GUARD" = none ] || refuse_restart "$DATA contains standby.signal"
 		;;
 	standby) check_standby_restart ;;
@@ -106,23 +107,19 @@ verb_stop_and_start() {
 	[ "$FD_mode" = primary ] || check_standby_limits
 	mkdir -p "$HOST_STATE" 2>/dev/null
 	rm -f "$last_restart"
-	[ -z "$PROCESSES" ] || stop_fast || await_unlogged_data || stop_immediately || is_empty ||
-		not_done not_stopped "the server did not stop"
+	if [ -n "$PROCESSES" ] && ! stop_fast; then
+		if [ "$FD_mode" = primary ] && is_writing_unlogged_data; then
+			write_state_note "$last_restart" "$stopping_note"
+			finish_still_stopping
+		fi
+		stop_immediately || is_empty || not_done not_stopped "the server did not stop"
+	fi
 	write_state_note "$last_restart" "$FD_since" # without it, a repeated call restarts the server again
 	note_log
 	if [ "$FD_mode" = primary ]; then permit_or_finish; else avoid_faulty_archive; fi
 	exec 9<&- # a fence must not wait for the start
 	start_and_finish
 }
-
-# An immediate shutdown empties the unlogged relations, which only the shutdown checkpoint writes. So a
-# primary that has any gets an hour for it, as in Debian's unit. Succeed if the server has stopped.
-await_unlogged_data() {
-	[ "$FD_mode" = primary ] && [ -n "$(say_unlogged_files 5 | sed 's/^unlogged_files=//')" ] || return 1
-	wait_for 360000 0.5 has_ended_shutdown_checkpoint && wait_for 500 0.1 is_empty
-}
-
-has_ended_shutdown_checkpoint() { is_empty || (read_control && [ "$CONTROL_STATE" = 'shut down' ]) >/dev/null; }
 
 # Make a standby retry its replication connection now instead of after wal_retrieve_retry_interval.
 # A reload wakes its startup process. That is harmless at any time, so it needs no epoch. Source:

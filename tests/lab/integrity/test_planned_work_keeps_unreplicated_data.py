@@ -45,6 +45,18 @@ def test_reboot_of_the_primary_keeps_the_rows_of_an_unlogged_table(lab):
     assert not has_loss(cluster)
 
 
+def test_reboot_hands_over_although_the_files_of_empty_unlogged_tables_are_not_empty(lab):
+    cluster = InstalledCluster.build(lab, keeper=True, setup_options=WITHOUT_SWITCH)
+    pg1 = cluster.primary
+    pg1.sql(f"{UNLOGGED}; delete from staging; create unlogged table unused (id serial)")
+
+    cluster.reboot(pg1)
+    cluster.wait_until_recovered()
+
+    assert cluster.primary is not pg1
+    assert not has_loss(cluster)
+
+
 def delay_checkpoints(server, seconds):
     """Suspend the checkpointer for a while, which stands for a slow disk."""
     [checkpointer] = [p for p in server.processes() if "checkpointer" in p.command]
@@ -87,6 +99,41 @@ def test_slow_stop_is_not_interrupted_for_a_failover_that_loses_unlogged_rows(la
     assert cluster.failovers_begun() == 0
     lab.monitor.wait_until(lambda: not pg1.processes("postgres"), 60, "the shutdown has ended")
     pg1.start()
+    assert pg1.sql(COUNT) == "1000"
+
+
+def linger(server, seconds, first=""):
+    """Start a session that delays a fast shutdown for this long, once it has run `first`."""
+    statement = f"copy (select) to program 'trap \"\" TERM INT; sleep {seconds}'"
+    script = 'psql -X -c "$1" -c "$2" >/dev/null 2>&1 &'
+    server.run(["sh", "-c", script, "sh", first or "select", statement], user="postgres")
+
+
+def test_switchover_keeps_rows_that_arrive_after_its_inspection_although_the_stop_is_slow(lab):
+    cluster = planned(lab, rate=20)
+    pg1 = cluster.pg1
+    can_switch_over(cluster)
+    pg1.sql("create unlogged table staging (id int)")
+    load = """do $$ begin
+      while pg_stat_file('failoverd.guard', true) is null loop perform pg_sleep(0.001); end loop;
+      insert into staging select generate_series(1, 1000); end $$"""
+    linger(pg1, 30, load)
+
+    result = lab.monitor.failoverd("switchover", "--yes", check=False, timeout_s=150)
+
+    assert (result.returncode, "--lose-slots" in result.stdout + result.stderr) == (1, True)
+    pg1.wait_for_sql(COUNT, "1000", 60)
+
+
+def test_restart_outlasts_a_shutdown_of_minutes_with_unlogged_rows(lab):
+    cluster = planned(lab, rate=20)
+    pg1 = cluster.pg1
+    can_switch_over(cluster)
+    pg1.sql(UNLOGGED)
+    linger(pg1, 230)
+
+    lab.monitor.failoverd("restart", "--yes", timeout_s=350)
+
     assert pg1.sql(COUNT) == "1000"
 
 
@@ -147,7 +194,8 @@ def test_commands_and_a_clean_stop_keep_unlogged_rows_until_their_loss_is_accept
     assert not has_loss(cluster)
 
 
-def test_clean_stop_leaves_no_gap_in_an_archive_that_is_failing(lab):
+@pytest.mark.parametrize("wal_keep_size", ["32MB", "1GB"])
+def test_clean_stop_leaves_no_gap_in_an_archive_that_is_failing(lab, wal_keep_size):
     pg1, pg2 = servers = lab.pair(synchronous=False)
     command = "test -e /tmp/archive/up && cp %p /tmp/archive/%f"
     for server in reversed(servers):
@@ -167,6 +215,9 @@ def test_clean_stop_leaves_no_gap_in_an_archive_that_is_failing(lab):
     pg2.wait_for_sql(f"select pg_last_wal_replay_lsn() >= '{end}'", "t")
     pg2.sql("checkpoint")
     assert not (pg2.data / "pg_wal" / first).exists()
+    pg2.configure({"wal_keep_size": wal_keep_size})  # It cannot keep WAL that it no longer has.
+    pg2.sql("select pg_reload_conf()")
+    lab.monitor.failoverd("check", check=False, timeout_s=100)
 
     pg1.pg_ctl_stop()
 

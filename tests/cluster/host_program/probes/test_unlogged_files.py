@@ -3,15 +3,25 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import signal
 import subprocess
+from dataclasses import replace
 
 import pytest
 
+from failoverd.config.models import OwnCommand, Stop
+from failoverd.core.facts.cluster import ControlState
+from failoverd.core.facts.values import Epoch
+from failoverd.core.state.effects import Fence, StopMode
+from failoverd.core.state.results import STILL_STOPPING, Fenced
 from failoverd.demo import postgres
+from failoverd.effects.perform import perform
 from failoverd.transport.inventory import parse_inventory
 from tests.cluster.harness import servers
+from tests.cluster.harness.effect_context import effect_context
+from tests.support.builders import PG1
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long
@@ -115,10 +125,42 @@ async def test_restart_interrupts_a_slow_shutdown_only_without_unlogged_rows(
 ):
     server = running(servers.start_primary(installation, work_dir))
     postgres.sql(server, f"create unlogged table staging as select generate_series(1, {rows})")
-    with slow_shutdown(server, 6):
-        answer = await servers.host_client(server).act(
-            "stop_and_start", mode="primary", since="1", fast_seconds="1"
-        )
+    act = servers.host_client(server).act
+    restart = functools.partial(act, "stop_and_start", mode="primary", since="1", fast_seconds="1")
+    with slow_shutdown(server, 8):
+        answer = await restart()
+    if rows:  # A call that waited would be killed at its timeout, and leave the server down.
+        assert answer.field("verdict") == "still_stopping"
+        wait_until(lambda: not postgres.processes(server), 30, "the shutdown has ended")
+        assert not (await restart(since="2")).done
+        answer = await restart()
     assert answer.done
     assert postgres.sql(server, "select count(*) from staging") == str(rows)
     assert ("immediate shutdown request" in server.log.read_text()) != bool(rows)
+
+
+@pytest.mark.parametrize(("rows", "is_planned"), [(1, True), (0, True), (1, False)])
+async def test_planned_fence_interrupts_a_slow_shutdown_only_without_unlogged_rows(
+    primary, tmp_path, monkeypatch, rows, is_planned
+):
+    monkeypatch.setattr("failoverd.effects.fence._check_same_server", lambda *_: None)
+    postgres.sql(primary, f"create unlogged table staging as select generate_series(1, {rows})")
+    context = effect_context(primary)
+    node, power_off = context.nodes[PG1], OwnCommand(argv=("/bin/touch", str(tmp_path / "off")))
+    node = replace(
+        node, rungs=(Stop(), power_off), arguments={**node.arguments, "fast_seconds": "1"}
+    )
+    context = replace(context, nodes={PG1: node})
+    fence = Fence(PG1, StopMode.FAST, Epoch(7), attempt=1, keeps_unlogged=is_planned)
+    with slow_shutdown(primary, 8):
+        result = await perform(fence, context)
+    if rows and is_planned:
+        assert result.reason == STILL_STOPPING
+        result = await perform(fence, context)
+    assert isinstance(result, Fenced)
+    assert (result.proof.control_state is ControlState.SHUT_DOWN) == bool(rows and is_planned)
+    assert not (tmp_path / "off").exists()
+
+
+async def test_routine_probe_of_a_standby_reports_where_its_wal_begins(standby):
+    assert (await servers.host_client(standby).call("status", safeguards="0")).field("oldest_wal")

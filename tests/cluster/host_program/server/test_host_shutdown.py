@@ -98,6 +98,18 @@ async def test_databases_are_inspected_although_the_checkpoint_times_out(primary
     assert "public.staging" in answer.field("unlogged")
 
 
+async def test_unlogged_files_are_reported_from_the_announcement_on(primary, gate):
+    postgres.sql(primary, "create unlogged table staging as select 1")
+    lengthen_wait(gate)
+    with gate.spawn("--shutdown") as announcement:
+        wait_until(lambda: postgres.sql(primary, ANNOUNCED), "the shutdown is announced")
+        facts = await host_client(primary).facts()
+        announcement.terminate()
+    assert facts.unlogged_files == (
+        postgres.sql(primary, "select pg_relation_filepath('staging')"),
+    )
+
+
 def change_script(gate, old, new):
     script = Path(gate.command[0])
     assert old in script.read_text()

@@ -7,21 +7,30 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.commands.rolling_restart import plan_restart
-from failoverd.core.facts.cluster import ControlState, GateState, Outcome, Slot, SlotSettings
+from failoverd.core.facts.cluster import ControlState, GateState, Guard, Outcome, Slot, SlotSettings
 from failoverd.core.facts.evidence import WalEnd
 from failoverd.core.facts.unreplicated import UNREAD, Inventory, Unreplicated, UnreplicatedKind
 from failoverd.core.facts.values import Lsn, Timeline
-from failoverd.core.policy import Mode
+from failoverd.core.policy import Choice, Mode
 from failoverd.core.reporting.way_out import way_out
-from failoverd.core.state.effects import Checkpoint, Fence, PreparePrimary, Redirect, Thaw
+from failoverd.core.state.effects import Checkpoint, Fence, PreparePrimary, Redirect, Salvage, Thaw
 from failoverd.core.state.events import (
     Observed,
     OperatorAcknowledges,
     OperatorFailover,
     OperatorRestarts,
+    OperatorSwitchover,
     Trigger,
 )
-from failoverd.core.state.results import Checkpointed, NotConfigured, PrimaryPrepared, Thawed
+from failoverd.core.state.results import (
+    STILL_STOPPING,
+    Checkpointed,
+    EffectFailed,
+    Fenced,
+    NotConfigured,
+    PrimaryPrepared,
+    Thawed,
+)
 from failoverd.core.state.rolling_restart import RestartRequest
 from failoverd.core.state.states import Blocked, Fencing, Reverting
 from failoverd.observability.incident_report import markdown
@@ -37,6 +46,7 @@ from tests.support.builders import (
     dead,
     gone,
     healthy,
+    proof,
     says,
     streaming,
     watching,
@@ -184,6 +194,43 @@ def test_endless_shutdown_is_interrupted_unless_its_files_hold_rows(files, state
     assert isinstance(lasting(daemon, stopping, cut_off()).state, state)
 
 
+@pytest.mark.parametrize(("files", "state"), [(FILES, Blocked), ((), Fencing)])
+def test_host_that_vanishes_after_its_announcement_is_judged_by_its_files(files, state):
+    def leaving(name, at):
+        report = LEAVING(name, at)
+        facts = replace(report.host.facts, is_host_shutting_down=True, unlogged_files=files)
+        return replace(report, host=replace(report.host, facts=facts))
+
+    policy = replace(READY, on_clean_stop=Choice.WAIT, fences_without_host=True)
+    daemon = watching(policy).sees(leaving, streaming())
+    assert isinstance(lasting(daemon, gone(), cut_off()).state, state)
+
+
+def switching(policy=READY, **options):
+    daemon = watching(policy).told(OperatorSwitchover("ann", PG2, **options))
+    return daemon.answered(Checkpoint, Checkpointed(WORDS, Inventory()))
+
+
+def test_fence_interrupts_a_shutdown_with_unlogged_rows_only_if_their_loss_is_accepted():
+    accepting = replace(READY, accepted_losses=frozenset({"unreplicated_data"}))
+    daemons = switching(), switching(lose_slots=True), switching(accepting)
+    assert [d.asked(Fence)[0].keeps_unlogged for d in daemons] == [True, False, False]
+
+
+@pytest.mark.parametrize("is_endless", [False, True])
+def test_switchover_awaits_a_shutdown_that_writes_unlogged_rows_and_is_then_undone(is_endless):
+    daemon, stopping = switching(), says(Outcome.SHUTTING_DOWN)
+    daemon.sees(stopping, cut_off(), after=READY.recovery_limit_s + 1 if is_endless else 5)
+    daemon.answered(Fence, EffectFailed(STILL_STOPPING, WORDS))
+    assert isinstance(daemon.state, Blocked if is_endless else Fencing)
+    lasting(daemon, stopped(None, guard=Guard.OURS), cut_off())
+    clean = proof(daemon.at, epoch=daemon.machine.epoch, control=ControlState.SHUT_DOWN)
+    daemon.answered(Fence, Fenced(replace(clean, unlogged_files=FILES))).froze({PG2: HERE})
+    state = daemon.answered(Salvage, NotConfigured(WORDS)).state
+    assert isinstance(state, Reverting)
+    assert state.restart
+
+
 def test_shutdown_ignores_rows_that_are_gone_by_its_checkpoint():
     daemon = knowing(watching(READY), ROWS).sees(LEAVING, streaming())
     assert daemon.answered(Checkpoint, Checkpointed(WORDS, Inventory())).asked(Fence)
@@ -256,6 +303,12 @@ def test_table_data_that_the_new_primary_lacks_is_a_loss_that_no_setting_accepts
     assert "completed with data loss" in report_of(cluster)
     assert "no data" not in report_of(cluster).lower()
     assert not has_loss_problem(cluster.told(OperatorAcknowledges("ann")))
+
+
+def test_files_of_the_old_primary_say_nothing_about_the_new_one():
+    cluster = reported(READY, GateState.NONE).sees(stopped(FILES), cut_off())
+    cluster.told(OperatorFailover(Trigger.COMMAND, "ann", PG2)).promotes_pg2(unlogged_files=FILES)
+    assert not cluster.machine.memory.inventory.objects
 
 
 def test_accepted_loss_is_reported_but_needs_no_ack():

@@ -34,6 +34,7 @@ from failoverd.core.state.events import (
 )
 from failoverd.core.state.results import (
     NOT_STARTED,
+    STILL_STOPPING,
     Checkpointed,
     EffectFailed,
     Redirected,
@@ -64,6 +65,7 @@ from tests.support.builders import (
     dead,
     gone,
     healthy,
+    says,
     sender,
     streaming,
 )
@@ -119,6 +121,16 @@ def stopping_primary(daemon):
 def test_order_depends_on_the_direction_of_the_change(value, order, successors):
     plan = planned(cluster(THREE), **dict.fromkeys(THREE.nodes, changed(max_connections=value)))
     assert (plan.remaining, plan.successors) == (order, successors)
+
+
+def test_restart_lasts_as_long_as_the_primary_writes_its_unlogged_data():
+    daemon = poll_until(stopping_primary(cluster()), RollingStep.RESTARTING)
+    stopping = says(Outcome.SHUTTING_DOWN)
+    for _ in range(20):
+        daemon.sees(stopping, cut_off(), after=30)
+        daemon.answered(StopAndStart, EffectFailed(STILL_STOPPING, WORDS))
+        assert step(daemon.sees(stopping, cut_off(), after=2)) is RollingStep.RESTARTING
+    assert step(daemon.answered(StopAndStart, Restarted(WORDS))) is RollingStep.VERIFYING
 
 
 def test_progress_mentions_the_primary_only_if_it_is_in_doubt():
