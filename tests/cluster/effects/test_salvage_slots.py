@@ -197,3 +197,14 @@ async def test_backlog_of_an_idle_slot_does_not_delay_a_current_one(s):
     s.limits = replace(s.limits, slots_s=8.0, salvage_bytes_s=1 << 20)
     result = await perform(SalvageSlots(PG2, EPOCH, PG1, ("cdc", "current"), end), s.context())
     assert [str(fate.outcome) for fate in result.fates] == ["lost", "kept"]
+
+
+async def test_copy_does_not_wait_for_the_standbys_next_look_at_its_wal(s):
+    """A detached standby looks for the salvaged WAL only once in wal_retrieve_retry_interval."""
+    with_settings(s.standby, wal_retrieve_retry_interval="1h", primary_conninfo="")
+    postgres.sql(s.standby, "select pg_reload_conf();")
+    receivers = "select count(*) from pg_stat_wal_receiver;"
+    servers.wait_until(lambda: postgres.sql(s.standby, receivers) == "0", "it is detached")
+    write(s.primary)
+    assert await salvaged(s.crash(), "cdc") == {"cdc": ""}
+    assert s.promoted() == s.wanted
