@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
+from failoverd.core.facts.storage import stored
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.values import NodeName
 
@@ -29,6 +30,8 @@ class Loss:
     """Whether the new primary has yet to name the unlogged relations that it has emptied."""
     unlogged_files: tuple[str, ...] = ()
     """The files that held unlogged data. If they are not known, every such relation counts."""
+    has_written_since: bool = stored(False, added=True)
+    """Whether the old primary accepted writes again before its commits were counted."""
 
     @property
     def is_known(self) -> bool:

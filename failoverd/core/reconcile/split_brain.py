@@ -8,7 +8,7 @@ mode, since reading it changes nothing.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis
@@ -16,6 +16,7 @@ from failoverd.core.diagnosis.streaming import streams_on
 from failoverd.core.facts.cluster import ControlState, HostFacts
 from failoverd.core.facts.commits import SLOW_COMMIT_S
 from failoverd.core.facts.divergence import DivergenceCount
+from failoverd.core.facts.losses import Commits
 from failoverd.core.facts.values import Epoch, NodeName, Timeline
 from failoverd.core.failover.adoption import is_promoted_by_daemon
 from failoverd.core.policy import Mode, OnSplitBrain, Policy
@@ -149,7 +150,25 @@ def _open_or_close_incident(machine: Machine, policy: Policy) -> Machine:
     }
     # Discard earlier measurements, so that they are repeated and appear in this incident's report.
     kept = {n: count for n, count in machine.divergences.items() if n not in writers}
+    machine = _without_measurements_of(machine, stale_writers(machine))
     return replace(machine, split_brain=number, epoch=number, jobs=jobs, divergences=kept)
+
+
+def _without_measurements_of(machine: Machine, nodes: Collection[NodeName]) -> Machine:
+    """Stop measuring what earlier failovers have lost on nodes that accept writes again.
+
+    Their disks no longer show where their WAL ended then. The split brain's report counts it all.
+    """
+    losses = tuple(
+        replace(loss, has_written_since=True)
+        if loss.old_primary in nodes and loss.commits in (Commits.UNKNOWN, Commits.SUSPECTED)
+        else loss
+        for loss in machine.memory.losses
+    )
+    machine = replace(machine, memory=replace(machine.memory, losses=losses))
+    return machine.with_losses_to_measure(
+        loss for loss in machine.losses_to_measure if loss.node not in nodes
+    )
 
 
 def _awaits_measurement(machine: Machine) -> bool:

@@ -192,7 +192,7 @@ def _guarantee_gap(machine: Machine, policy: Policy) -> str:
         return "Synchronous replication is not in force."
     if not (guarantee and guarantee.kept):
         return _UNVERIFIED
-    return f"Some commits are only on {primary}." if machine.fallback else ""
+    return f"No standby has all of {primary}'s commits." if machine.fallback else ""
 
 
 @row(Scope.WHILE_PRIMARY_WORKS, planned.while_its_node_restarts)
@@ -324,6 +324,8 @@ def loss_problems(facts: VerdictFacts) -> Iterator[Problem]:
         )
         verb = "was" if is_certain else "may have been"
         sentence = f"Data {verb} lost when {losses[-1].new_primary} took over."
+        if all(loss.has_written_since and not loss.objects.objects for loss in losses):
+            sentence = f"Data of {losses[-1].old_primary} {verb} lost."
         report = f"For the repairs: failoverd report{CLUSTER_OPTION}"
         detail = " ".join([*map(_loss_text, losses), report])
         yield Problem(Kind.CHECK, Level.DEGRADED, sentence, "data_loss", detail, True)
@@ -331,5 +333,9 @@ def loss_problems(facts: VerdictFacts) -> Iterator[Problem]:
 
 def _loss_text(loss: Loss) -> str:
     commits = {Commits.LOST: "commits", Commits.SUSPECTED: "possibly commits"}.get(loss.commits)
-    lost = [commits and f"{commits} of {loss.old_primary}", losses_text(loss.objects)]
-    return f"The change to {loss.new_primary} lost {', and '.join(filter(None, lost))}."
+    old, new, later = loss.old_primary, loss.new_primary, ""
+    if loss.has_written_since and loss.commits is Commits.LOST:
+        commits, later = None, f"{old} accepted writes beside {new}, which lacks commits of {old}."
+    parts = [commits and f"{commits} of {old}", losses_text(loss.objects)]
+    lost = ", and ".join(filter(None, parts))
+    return " ".join(filter(None, [lost and f"The change to {new} lost {lost}.", later]))

@@ -2,20 +2,32 @@
 
 from __future__ import annotations
 
+import pytest
+
+from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.evidence import WalLoss
 from failoverd.core.facts.values import Epoch, Lsn, Timeline
 from failoverd.core.failover.salvage import GONE, exact_loss
 from failoverd.core.reporting.step_report import report_step
-from failoverd.core.state.effects import Confirm, MeasureLoss, Promote, Redirect, Salvage
+from failoverd.core.state.effects import (
+    Confirm,
+    MeasureDivergence,
+    MeasureLoss,
+    Promote,
+    Redirect,
+    Salvage,
+)
 from failoverd.core.state.jobs import LossToMeasure
 from failoverd.core.state.results import (
     Confirmed,
+    DivergenceMeasured,
     EffectFailed,
     LossMeasured,
     NotConfigured,
     Promoted,
 )
 from failoverd.core.state.states import Confirming, Watching
+from failoverd.observability.status_document import status_document
 from tests.support.builders import HERE, PG1, PG2, WORDS, dead, healthy
 from tests.support.salvage import END, UNREADABLE, WHOLE, replied, salvaging, unreachable
 
@@ -81,6 +93,24 @@ def test_loss_measurement_is_retried_unless_wal_is_gone():
     assert daemon.sees(dead(), new, after=11).asked(MeasureLoss)
     daemon.answered(MeasureLoss, EffectFailed(GONE, WORDS)).sees(dead(), new, after=60)
     assert daemon.asked(MeasureLoss) == []
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_writes_of_a_second_primary_are_not_charged_to_the_failover(restarts):
+    new = healthy(HERE + 100, timeline=2)
+    daemon = failed_over_at_a_loss().sees(unreachable, new)
+    daemon = daemon.restarted() if restarts else daemon
+    assert daemon.sees(healthy(), new).sees(healthy(), new).machine.split_brain
+    counted = Divergence(PG1, PG2, Timeline(1), Lsn(HERE), 19, 22_000, True, False, ())
+    measure = MeasureDivergence(PG1, PG2, Timeline(1), Timeline(2), 0)
+    daemon.happens(replied(daemon, measure, DivergenceMeasured(counted, WORDS)))
+    for _ in range(3):
+        assert daemon.sees(dead(), new).asked(MeasureLoss) == []
+    assert daemon.machine.losses_to_measure == ()
+    status = status_document("main", daemon.machine, daemon.now, daemon.policy, None)
+    (problem,) = (p for p in status["verdict"]["problems"] if p["subject"] == "data_loss")
+    assert problem["sentence"] == "Data of pg1 was lost."
+    assert problem["detail"].startswith("pg1 accepted writes beside pg2")
 
 
 def test_proven_loss_is_not_measured_again():
