@@ -21,7 +21,7 @@ from failoverd.cli.options import (
 from failoverd.cli.own_attempts import status_between_attempts
 from failoverd.cli.rehearsal import rehearse, tell_dry_run
 from failoverd.cli.restore import current_status, going_back_text
-from failoverd.cli.verification import verify
+from failoverd.cli.verification import await_names, verify
 from failoverd.cli.waiting import now_s
 from failoverd.observability.documents import Status
 from failoverd.observability.step_lines import to_do_lines
@@ -185,7 +185,7 @@ def follow_failover(obj: Context, old: str, over: Callable[[Status], bool]) -> N
                 [f"{old} is being probed"] if now["nodes"][old]["seen_s_ago"] is None else []
             ),
         )
-    click.echo(result(after))
+    click.echo(result(await_names(obj, after)))
     require_redirected(after)
 
 

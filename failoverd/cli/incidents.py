@@ -15,6 +15,7 @@ import click
 from failoverd.cli.client import TimedOut, Unreachable, ask
 from failoverd.cli.context import EXIT_UNREACHABLE, Context, fail, only_cluster
 from failoverd.cli.status import table
+from failoverd.cli.verification import await_names
 from failoverd.observability.documents import IncidentWithTimeline
 from failoverd.observability.incident_text import HISTORY, history_row
 from failoverd.text import visible
@@ -41,7 +42,10 @@ class _FromDaemon:
         self._obj, self._path = obj, f"/api/v1/clusters/{obj.cluster}/incidents"
 
     def listed(self) -> list[IncidentWithTimeline]:
-        return cast("list[IncidentWithTimeline]", self._obj.ask("GET", self._path)[1]["incidents"])
+        rows = cast("list[IncidentWithTimeline]", self._obj.ask("GET", self._path)[1]["incidents"])
+        if any(row.get("awaits_names") for row in rows):
+            await_names(self._obj, self._obj.status())
+        return rows
 
     def read(self, incident: str, form: str) -> Any:
         """Fetch an incident from the daemon, or return None if it does not exist.

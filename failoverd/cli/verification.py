@@ -40,6 +40,18 @@ def pending(command: str) -> Missing:
     return missing
 
 
+def await_names(obj: Context, status: Status) -> Status:
+    """Wait briefly for a new primary to name the unlogged tables that its promotion has emptied."""
+
+    def is_unnamed(now: Status) -> bool:
+        incident = now.get("last_incident")
+        return incident is not None and incident.get("awaits_names", False)
+
+    if not (is_unnamed(status) and any(n["job"] == "equipping" for n in status["nodes"].values())):
+        return status
+    return next((now for now, _ in polls(obj.status, VERDICT_S) if not is_unnamed(now)), status)
+
+
 def verify(obj: Context, missing: Missing) -> Status:
     """Return the first status that shows all effects of the command that was just accepted.
 

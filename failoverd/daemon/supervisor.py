@@ -24,7 +24,7 @@ from failoverd.core.failover.fallback import awaits_probe_before_fallback
 from failoverd.core.failover.redirection import is_fencing_lost_host
 from failoverd.core.policy import Mode
 from failoverd.core.readiness.comparison.collations import nodes_with_other_collation
-from failoverd.core.readiness.comparison.missing_data import nodes_lacking_data
+from failoverd.core.readiness.comparison.missing_data import data_gaps, nodes_lacking_data
 from failoverd.core.readiness.end_to_end import Verification
 from failoverd.core.readiness.slot_survival import with_slot_obstacles
 from failoverd.core.readiness.survey import Findings
@@ -517,12 +517,14 @@ class Supervisor:
         self._inventory = inventory if is_new else self._inventory
         memory = self.machine.memory
         lacking = nodes_lacking_data(memory.lacking_data, findings.comparisons)
+        gaps = data_gaps(memory.data_gaps, findings.comparisons)
         collations = nodes_with_other_collation(memory, view, findings.comparisons)
         self._queue.put_nowait(
             Observed(
                 view, self._target_probes.seen, changed, self._keeper.process.report,
                 None if lacking == memory.lacking_data else lacking,
                 None if collations == memory.other_collations else collations,
+                None if gaps == memory.data_gaps else gaps,
             )
         )  # fmt: skip
 

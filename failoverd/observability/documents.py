@@ -151,6 +151,8 @@ class Takeover(TypedDict):
     """The WAL that the new primary got from the keeper."""
     missing_data: NotRequired[str]
     """The parts of tables and indexes that the new primary lacks, or "" if none are known."""
+    awaits_names: NotRequired[bool]
+    """Whether `not_replicated` lists files whose relations the new primary has yet to name."""
     not_replicated: str
     """A description of the data that was lost because it is not replicated, or "" if none was.
 
@@ -735,6 +737,8 @@ class Status(TypedDict):
     plan_ended: str
     rolling_restart: RollingRestartStatus | None
     switchover_obstacles: list[str]
+    unlogged_data: NotRequired[str]
+    """The unlogged data that a failover would lose, as of the last inspection, or ""."""
     outlook: Outlook
     coverage: dict[str, FaultCoverage]
     """How failoverd would respond now to a `crash` of the primary and to its `host_loss`."""

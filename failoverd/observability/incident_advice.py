@@ -15,6 +15,7 @@ from failoverd.observability.end_to_end_report import missing_data
 from failoverd.observability.incident_checklist import ProcedureStep, StepDone, procedure
 from failoverd.observability.incident_records import (
     are_writes_still_down,
+    awaits_names,
     bypasses_of,
     confirmations_of,
     final_divergence,
@@ -62,8 +63,7 @@ def next_steps(head: IncidentSummary, records: TimedEntries) -> list[str]:
             steps = [*end_to_end.next_steps(records), *steps, _timeline_step(records, new)]
             if are_writes_still_down(records):
                 steps.insert(0, _writes_step(head, new))
-            if left_behind(records).objects:
-                steps.append("Repair the data that was not replicated, as this report describes.")
+            steps.append(_repair_step(head, records))
             if any(entry.trigger == "automatic" and entry.outcome for _, entry in records):
                 steps.append(ACKNOWLEDGE)
             return [*filter(None, steps)]
@@ -161,6 +161,16 @@ def _split_brain_steps(records: TimedEntries) -> Iterator[str]:
                 " need. To do that, start its data read-only, or read its WAL with pg_waldump as"
                 " shown below (docs/repairs.md)."
             )
+
+
+def _repair_step(head: IncidentSummary, records: TimedEntries) -> str:
+    if awaits_names(records):
+        return (
+            f"{head['new_primary']} names the emptied unlogged tables after its first checkpoint."
+            f" To repair them, read this report again: `failoverd report {head['id']}`"
+        )
+    step = "Repair the data that was not replicated, as this report describes."
+    return step if left_behind(records).objects else ""
 
 
 def _writes_step(head: IncidentSummary, new: str) -> str:

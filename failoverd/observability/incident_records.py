@@ -8,7 +8,7 @@ from failoverd.core.facts.cluster import SyncBypass
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.evidence import WalLoss
 from failoverd.core.facts.logical_slots import SlotFate
-from failoverd.core.facts.unreplicated import Inventory
+from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
 from failoverd.core.facts.values import NodeName, WallTime
 from failoverd.core.failover.election import Election
 from failoverd.core.reconcile.losses import with_emptied
@@ -52,6 +52,12 @@ def left_behind(records: TimedEntries) -> Inventory:
     """Return the objects, such as unlogged tables, that were not replicated to the new primary."""
     inventories = (entry.left_behind for _, entry in records if entry.left_behind.objects)
     return functools.reduce(with_emptied, inventories, next(inventories, Inventory()))
+
+
+def awaits_names(records: TimedEntries) -> bool:
+    """Return whether the new primary has yet to name the relations of lost unlogged files."""
+    has_files = bool(left_behind(records).of_kind(UnreplicatedKind.UNLOGGED_FILE))
+    return has_files and not entries_with_result(records, results.PrimaryPrepared)
 
 
 def slot_fates(records: TimedEntries) -> tuple[SlotFate, ...]:

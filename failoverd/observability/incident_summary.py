@@ -22,6 +22,7 @@ from failoverd.observability.incident_records import (
     Number,
     adoption_of,
     are_writes_still_down,
+    awaits_names,
     bypasses_of,
     decision_record,
     final_divergence,
@@ -196,7 +197,8 @@ def _takeover(records: TimedEntries) -> Takeover:
     given_up = latest(records) if is_split(records) else filter(None, [counted])
     commits = counted.commits if counted else None  # A lower bound if the loss is not verified.
     objects = left_behind(records)
-    if missing_data(records):  # That says which table data it is.
+    tables = missing_data(records) or losses_text(objects.only([UnreplicatedKind.TABLE_DATA]))
+    if missing_data(records):  # That comparison is more recent.
         objects = objects.without(UnreplicatedKind.TABLE_DATA)
     if loss and counted and commits and not loss.proven:
         # After a restore, the estimate covers only the history that was kept.
@@ -218,7 +220,8 @@ def _takeover(records: TimedEntries) -> Takeover:
         "synchronous_only": loss is not None and loss.synchronous_only,
         "bypasses": list(map(str, bypasses_of(records))),
         "keeper_bytes": keeper_bytes_of(records),
-        "missing_data": missing_data(records),
+        "missing_data": tables,
+        "awaits_names": awaits_names(records),
         "not_replicated": with_missing_data(losses_text(objects), records),
     }
 

@@ -251,6 +251,7 @@ def lost_text(incident: IncidentSummary) -> str:
     is_exact = incident["loss_proven"] and not incident.get("synchronous_only")
     has_all_wal = is_exact and not incident["lost_bytes"]
     if missing := incident.get("missing_data"):
+        missing += "" if missing == incident["not_replicated"] else " and unreplicated data"
         return missing if has_all_wal else f"{missing}; of the WAL: {lost}"
     return "unreplicated data only" if has_all_wal else f"unreplicated data; of the WAL: {lost}"
 

@@ -308,6 +308,8 @@ class Memory:
     """What changes of primary have lost, or may have, since the last `failoverd ack`."""
     lacking_data: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
     """The nodes that lacked pages of a table or index when they were last compared as standbys."""
+    data_gaps: Mapping[NodeName, str] = stored(factory=dict[NodeName, str], added=True)
+    """What each node in `lacking_data` lacked, in words for the report."""
     other_collations: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
     """The standbys that may sort text differently, as of their last comparison with a primary."""
     keep_from: Lsn | None = stored(None, added=True, lazy=True)

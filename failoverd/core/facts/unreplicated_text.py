@@ -65,11 +65,12 @@ def effects_of(inventory: Inventory) -> list[str]:
 def losses_text(inventory: Inventory) -> str:
     """List what these objects lose in a promotion, or return "" if there are none."""
     doubtful = tuple(item for item in inventory.objects if item.may_be_empty)
-    others = tuple(item for item in inventory.objects if not item.may_be_empty)
+    others = tuple(item for item in inventory.objects if not (item.may_be_empty or item.extent))
     possible = replace(inventory, objects=doubtful)
     is_counted = bool(possible.of_kind(UnreplicatedKind.UNLOGGED_TABLE))
     known = Inventory(others, 0 if is_counted else inventory.unlisted_tables)
     losses = [_LOSSES[kind].format(names) for kind, names in _by_kind(known)]
+    losses += [item.extent for item in inventory.objects if item.extent]
     return listed([*losses, *(f"any contents of the {n}" for _, n in _by_kind(possible))], "")
 
 
@@ -120,8 +121,9 @@ def repair(item: Unreplicated, primary: str) -> tuple[str, str]:
             return f"{label} is at its start on {primary}. If it was used, call setval().", ""
         case UnreplicatedKind.TABLE_DATA:
             return (
-                f"{primary} lacked pages of a table or index when it was last compared. Copy the"
-                " missing rows from another node or a backup, and reindex (docs/repairs.md).",
+                f"{primary} lacked {item.extent or 'pages of a table or index'} when it was last"
+                " compared. Copy the missing rows from another node or a backup, and reindex"
+                " (docs/repairs.md).",
                 "",
             )
         case UnreplicatedKind.UNLOGGED_TABLE:

@@ -111,8 +111,8 @@ def left_behind(machine: Machine) -> Inventory:
 
 def with_lacking_data(inventory: Inventory, node: NodeName, memory: Memory) -> Inventory:
     """Add the table data that a new primary is known to lack (rule 38)."""
-    is_lacking = node in memory.lacking_data
-    return inventory.plus([Unreplicated(UnreplicatedKind.TABLE_DATA, node)] if is_lacking else [])
+    item = Unreplicated(UnreplicatedKind.TABLE_DATA, node, extent=memory.data_gaps.get(node, ""))
+    return inventory.plus([item] if node in memory.lacking_data else [])
 
 
 def _with_candidates_subscriptions(inventory: Inventory, machine: Machine) -> Inventory:

@@ -46,6 +46,7 @@ def forget_removed_nodes(machine: Machine, policy: Policy) -> Machine:
         moved=configured(memory.moved),
         not_upgraded=memory.not_upgraded.intersection(nodes),
         lacking_data=memory.lacking_data.intersection(nodes),
+        data_gaps=configured(memory.data_gaps),
         other_collations=memory.other_collations.intersection(nodes),
         other_managers=configured(memory.other_managers),
         upstreams={n: up for n, up in configured(memory.upstreams).items() if up in nodes},

@@ -57,6 +57,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "calibrations": "that failoverd can see a server's PostgreSQL processes over SSH",
     "standby_timelines": "a standby's timeline",
     "lacking_data": "which standbys lack table data",
+    "data_gaps": "which table data a standby lacks",
     "other_collations": "which standbys have another collation",
     "inventory": "which data is not replicated",
     "planned_stop": "whether the primary was shut down",

@@ -53,10 +53,13 @@ def incident_of_step(before: Machine, event: events.Event, after: Machine) -> Ep
                 job = None  # A restore has caused this divergence, not the last failover.
             return after.split_brain or (job.epoch if job is not None else None) or None
         case events.Replied(
+            effect=effects.PreparePrimary(epoch=epoch), result=results.PrimaryPrepared()
+        ):
+            return epoch or None  # It ends the job, and names what the failover has emptied.
+        case events.Replied(
             effect=effects.Repoint(epoch=epoch, attempt=attempt)
-            | effects.PreparePrimary(epoch=epoch, attempt=attempt)
             | effects.KeepDown(epoch=epoch, attempt=attempt),
-            result=results.Repointed() | results.PrimaryPrepared() | results.KeptDown(),
+            result=results.Repointed() | results.KeptDown(),
         ) if attempt <= MAX_RECORDED_ATTEMPTS:
             return epoch or None
         case events.Replied(

@@ -98,6 +98,8 @@ class Observed:
     """The nodes that are known to lack table data, or None if unchanged."""
     other_collations: frozenset[NodeName] | None = stored(None, added=True)
     """The standbys that are known to have another collation, or None if unchanged."""
+    data_gaps: Mapping[NodeName, str] | None = stored(None, added=True)
+    """What each of the nodes that lack table data lacks, or None if unchanged."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -43,6 +43,8 @@ def with_view(machine: Machine, event: Event, policy: Policy) -> Machine:
         memory = replace(memory, inventory=event.inventory)
     if event.lacking_data is not None and machine.incident is None:
         memory = replace(memory, lacking_data=event.lacking_data)
+    if event.data_gaps is not None and machine.incident is None:
+        memory = replace(memory, data_gaps=event.data_gaps)
     if event.other_collations is not None and machine.incident is None:
         memory = replace(memory, other_collations=event.other_collations)
     report = None if memory.primary is None else view.report(memory.primary)

@@ -41,6 +41,14 @@ def nodes_lacking_data(
     return (known - compared) | {node for node in compared if comparisons[node].missing_data}
 
 
+def data_gaps(
+    known: Mapping[NodeName, str], comparisons: Mapping[NodeName, Comparison]
+) -> dict[NodeName, str]:
+    """Update the description of what each node lacks, as `nodes_lacking_data` does the nodes."""
+    compared = {node: c.missing_data for node, c in comparisons.items() if c.is_data_compared}
+    return {node: gap for node, gap in {**known, **compared}.items() if gap}
+
+
 def with_data(
     comparison: Comparison,
     standby: str,
