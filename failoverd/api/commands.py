@@ -332,12 +332,10 @@ def _fenced(by: str, body: dict[str, Any]) -> Command:
 
 
 def _switchover(by: str, body: dict[str, Any]) -> events.OperatorSwitchover:
-    to, drill, now = _candidate(body), body.get("drill", False), clock.wall()
+    to, drill, now = _candidate(body), parse_flag(body, "drill"), clock.wall()
     at = _number(body, "at", now, now + LONGEST_S, "a Unix time in the future")
-    if not isinstance(drill, bool) or (drill and at is not None):
-        raise ValueError(
-            "drill: expected true or false; a drill cannot be scheduled with the field `at`"
-        )
+    if drill and at is not None:
+        raise ValueError("a drill cannot be scheduled with the field `at`")
     when = None if at is None else WallTime(at)
     site = _site(body, instead_of="to")
     lose_slots, force = parse_flag(body, "lose_slots"), parse_flag(body, "force")

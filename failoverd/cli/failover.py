@@ -208,6 +208,8 @@ def ack(obj: Context) -> None:
     before = obj.status()
     obj.act("ack", {}, "Accepted: another failover is allowed immediately.")
     for problem in before.get("verdict", {}).get("problems", ()):
+        if problem["subject"] == "data_loss":
+            click.echo(f"`failoverd status` no longer warns of this loss: {problem['detail']}")
         if problem["subject"] == "archive_gap":
             click.echo(f"{problem['sentence']} `failoverd status` no longer warns of that.")
     if before["blocked"] is None:

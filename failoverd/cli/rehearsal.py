@@ -12,14 +12,17 @@ from failoverd.changes import begin_change
 from failoverd.cli.context import EXIT_REFUSED, Context, fail
 
 
-def warn_of_unreplicated_data(obj: Context, *, may_lose: bool = True) -> bool:
+def warn_of_unreplicated_data(obj: Context, opening: str = "", *, may_lose: bool = True) -> bool:
     """Print the unreplicated data that a switchover would discard. Return True if there is any.
 
     Unless `may_lose` is set, exit with status 1 if the daemon would abort the switchover for it.
+    Otherwise `opening` is printed first.
     """
     plan = rehearse(obj, {"switchover": True})
     if plan.get("unaccepted_loss") and not may_lose:
         fail(f"refused: {plan['unaccepted_loss']}")
+    if opening:
+        click.echo(opening)
     return _print_warnings(plan)
 
 

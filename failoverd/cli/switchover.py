@@ -96,8 +96,8 @@ def switchover(  # noqa: PLR0913 - one for each option
         _refuse_while_paused(before)
     target = to or f"the best standby{f' in site {site}' if site else ''}"
     when = "" if at is None else f", starting at {at}"
-    click.echo(write_pause_text(before, force=force))
-    warn_of_unreplicated_data(obj, may_lose=lose_slots or at is not None)
+    pause = write_pause_text(before, force=force)
+    warn_of_unreplicated_data(obj, pause, may_lose=lose_slots or at is not None)
     warn_of_waiting_successor(before)
     plan = obj.announce(f"About to stop {old} of cluster {obj.cluster} and promote {target}{when}.")
     if at is not None:
@@ -138,8 +138,8 @@ def drill(obj: Context, *, to: str | None, lose_slots: bool, force: bool) -> Non
     await_host_probes(obj)
     before, home = obj.with_primary()
     _refuse_while_paused(before)
-    click.echo(write_pause_text(before, "each of the two switchovers", force=force))
-    warn_of_unreplicated_data(obj, may_lose=lose_slots)
+    pause = write_pause_text(before, "each of the two switchovers", force=force)
+    warn_of_unreplicated_data(obj, pause, may_lose=lose_slots)
     warn_of_waiting_successor(before)
     plan = obj.announce(
         f"About to switch cluster {obj.cluster} over from {home} to a standby, and back again."

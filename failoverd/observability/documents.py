@@ -186,7 +186,7 @@ class IncidentSummary(Takeover):
     lacks_data_directory: NotRequired[bool]
     """Whether the primary was replaced because its data directory was gone."""
     host_shutdown: NotRequired[bool]
-    """Whether this is a switchover that the shutdown of the primary's host began."""
+    """Whether the shutdown of the primary's host caused this incident."""
     abandoned_hold: NotRequired[bool]
     """Whether an operator gave up a restore or an upgrade, and returned to a standby's data."""
     announced_restore: NotRequired[bool]

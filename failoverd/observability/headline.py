@@ -85,11 +85,12 @@ def _last_failover(status: Status, now: WallTime, *, is_balanced: bool) -> str:
         return ""
     began_s = max(0.0, now - datetime.fromisoformat(incident["began"]).timestamp())
     old = incident["old_primary"] or "another node"
+    see = f"see `failoverd report {incident['id']}`."
     if incident["outcome"] == "split_brain":
-        return f"{span(began_s)} ago {old} also accepted writes: see `failoverd report`."
+        return f"{span(began_s)} ago {old} also accepted writes: {see}"
     if incident["outcome"] in ("cancelled", "reverted"):
         kind = "switchover" if incident["trigger"] == "switchover" else "failover"
-        return f"{span(began_s)} ago a {kind} from {old} was rolled back: see `failoverd report`."
+        return f"{span(began_s)} ago a {kind} from {old} was rolled back: {see}"
     if incident["outcome"] != "succeeded" or not incident["new_primary"]:
         return ""
     if status["primary"] not in (None, incident["new_primary"]):
@@ -136,7 +137,11 @@ def _loss_forecast(status: Status) -> str:
         return ""
     if bypasses := synchronous["bypasses"]:
         return f"A failover can lose commits of {listed(bypasses)}."
-    return "" if _relies_on_doubtful_keeper(status) else "A failover would lose no commit."
+    if _relies_on_doubtful_keeper(status):
+        return ""
+    if unlogged := status.get("unlogged_data"):
+        return f"A failover would lose no commit to a logged table, but {unlogged} would be lost."
+    return "A failover would lose no commit."
 
 
 def _relies_on_doubtful_keeper(status: Status) -> bool:

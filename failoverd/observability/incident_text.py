@@ -178,7 +178,7 @@ _ENDED = {
     "under_way": "in progress: {cause}",
     "cancelled": "cancelled, {old} was not replaced",
     "reverted": "no standby could replace {old}",
-    "refused": "no failover was possible: {cause}",
+    "refused": "no failover was started: {cause}",
     "observed": "only observed: {cause}",
     "promoted_by_hand": "promotion by hand or by another program",
     "upgraded": "major upgrade of {old}",
@@ -219,6 +219,8 @@ def history_row(incident: IncidentSummary) -> tuple[str, ...]:
         ended = "{old} did not accept new sessions"
     if incident["outcome"] in ("reverted", "refused") and (node := incident.get("promoted_node")):
         ended = f"{{cause}}, and {node} was promoted by hand but not adopted"
+    if incident["outcome"] == "cancelled" and incident["trigger"] != "switchover":
+        ended = "failover cancelled: {cause}"
     if incident["outcome"] == "fallback":
         ended = f"fallback: {_fallback_text(incident)}"
     ended = "blocked: {cause}" if incident.get("blocked") else ended

@@ -16,6 +16,8 @@ from failoverd.core.diagnosis.diagnosis import (
     was_stopped_by_switch,
 )
 from failoverd.core.facts.dead_man import Phase
+from failoverd.core.facts.unreplicated import UNLOGGED
+from failoverd.core.facts.unreplicated_text import losses_text
 from failoverd.core.facts.values import Instant, Now, TargetName
 from failoverd.core.failover.preconditions import cooldown_remaining_s
 from failoverd.core.failover.preview import FailoverPreview, preview_failover
@@ -209,6 +211,7 @@ def status_document(  # noqa: PLR0913 - the last four are optional
         "plan_ended": machine.plan_ended,
         "rolling_restart": rolling_restart_status(machine, policy),
         "switchover_obstacles": list(obstacles(machine, None, policy)),
+        "unlogged_data": losses_text(machine.memory.inventory.only(UNLOGGED)),
         "outlook": _outlook(machine, preview, now, policy, has_steps=bool(verdict.way_out.steps)),
         "coverage": _coverage(machine, now, policy, preview),
         "dead_man": _dead_man(machine, now, policy),

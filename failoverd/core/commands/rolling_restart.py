@@ -25,7 +25,7 @@ from failoverd.core.facts.maintenance import Maintenance
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.facts.unreplicated_text import losses_text
 from failoverd.core.facts.values import NodeName, Now, WallTime
-from failoverd.core.failover.planned_loss import expected_loss, unlogged_loss
+from failoverd.core.failover.planned_loss import TO_ACCEPT, expected_loss, unlogged_loss
 from failoverd.core.failover.switchover import no_such_node, obstacles
 from failoverd.core.failover.sync_setting import would_wait_without
 from failoverd.core.policy import Mode, Policy
@@ -79,7 +79,7 @@ def plan_restart(
     loss = why_primary_stays(machine, command, policy) if primary in nodes else ""
     if loss and command.request.reboot:
         return (
-            f"{loss}. To accept that, add --lose-slots.\n"
+            f"{loss}. {TO_ACCEPT}.\n"
             f"To keep {primary} as the primary instead, reboot each host yourself"
         )
     if primary in nodes:

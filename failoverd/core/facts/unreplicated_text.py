@@ -26,15 +26,15 @@ _NOUNS = {
 }
 
 _EFFECTS = {
-    UnreplicatedKind.UNLOGGED_TABLE: "a switchover or failover empties the {}",
-    UnreplicatedKind.UNLOGGED_SEQUENCE: "a switchover or failover resets the {}",
-    UnreplicatedKind.UNLOGGED_FILE: "a switchover or failover loses the unlogged data in the {}",
-    UnreplicatedKind.LOGICAL_SLOT: "a switchover or failover drops the {}",
+    UnreplicatedKind.UNLOGGED_TABLE: "{change} empties the {}",
+    UnreplicatedKind.UNLOGGED_SEQUENCE: "{change} resets the {}",
+    UnreplicatedKind.UNLOGGED_FILE: "{change} loses the unlogged data in the {}",
+    UnreplicatedKind.LOGICAL_SLOT: "{change} drops the {}",
     UnreplicatedKind.SLOT_AT_RISK: "a failover that loses WAL can make the {} skip changes",
     UnreplicatedKind.SUBSCRIPTION: "a failover that loses WAL can make the {} skip changes",
     UnreplicatedKind.UNINSPECTED_DATABASE: "the {} could not be inspected for unlogged tables",
     UnreplicatedKind.UNINSPECTED_DISK: "the data directory could not be searched for unlogged data",
-    UnreplicatedKind.BACKUP: "a switchover or failover leaves a gap in a backup",
+    UnreplicatedKind.BACKUP: "{change} leaves a gap in a backup",
     UnreplicatedKind.TABLE_DATA: "a failover to the {} loses table data",
 }
 
@@ -54,12 +54,12 @@ _LOSSES = {
 LIST_UNLOGGED = "select oid::regclass from pg_class where relkind = 'r' and relpersistence = 'u'"
 
 
-def effects_of(inventory: Inventory) -> list[str]:
+def effects_of(inventory: Inventory, change: str = "a switchover or failover") -> list[str]:
     """Describe what a change of primary would do to objects that are not replicated.
 
     Return one clause for each kind of object, such as unlogged tables.
     """
-    return [_EFFECTS[kind].format(names) for kind, names in _by_kind(inventory)]
+    return [_EFFECTS[kind].format(names, change=change) for kind, names in _by_kind(inventory)]
 
 
 def losses_text(inventory: Inventory) -> str:

@@ -39,7 +39,7 @@ from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Incident, Promoting
 from failoverd.text import listed
 
-TO_ACCEPT = "To accept that, add --lose-slots"
+TO_ACCEPT = "To accept that, add --lose-slots, which gives up any unlogged data, slot or backup"
 
 
 def must_keep_everything(incident: Incident, machine: Machine) -> bool:
@@ -97,7 +97,8 @@ def _slots_text(lost: list[SlotFate]) -> str:
 
 
 def why_switchover_loses(loss: Inventory) -> str:
-    return f"it would lose {losses_text(loss)}. {TO_ACCEPT}" if loss.objects else ""
+    to_keep = "To keep unlogged data, first alter each table or sequence with SET LOGGED"
+    return f"it would lose {losses_text(loss)}. {to_keep}. {TO_ACCEPT}" if loss.objects else ""
 
 
 def expected_loss(machine: Machine, node: NodeName, policy: Policy) -> Inventory:

@@ -35,7 +35,8 @@ def unreplicated_data(survey: Survey, node: NodeName) -> Check | None:
         inventory = inventory.with_slots([fate_of(slot, obstacles[0] if all(obstacles) else None)])
     if not inventory.objects:
         return passes("no unlogged table, logical slot or subscription is affected by a failover")
-    return warns(decisions.UNREPLICATED, "; ".join(effects_of(inventory)), *_fixes(node, inventory))
+    effects = effects_of(inventory, "a failover")  # A switchover would be refused.
+    return warns(decisions.UNREPLICATED, "; ".join(effects), *_fixes(node, inventory))
 
 
 def _fixes(node: NodeName, inventory: Inventory) -> Iterator[Fix]:
@@ -46,6 +47,9 @@ def _fixes(node: NodeName, inventory: Inventory) -> Iterator[Fix]:
             command,
             "if the table's rows must survive a failover; this locks and rewrites the table",
         )
+    for sequence in inventory.of_kind(UnreplicatedKind.UNLOGGED_SEQUENCE)[:MOST_NAMED]:
+        command = psql_in(sequence.database, f"alter sequence {sequence.name} set logged")
+        yield as_postgres(node, command, "if the sequence's position must survive a failover")
     if inventory.of_kind(UnreplicatedKind.LOGICAL_SLOT):
         yield here("failoverd status", "this shows the fix for each logical slot")
     for subscription in inventory.of_kind(UnreplicatedKind.SUBSCRIPTION)[:MOST_NAMED]:

@@ -159,7 +159,7 @@ class JournalEntry:
     is_announced_restore: bool = stored(False, added=True)
     """Whether this entry records a restore of the primary that an operator had announced."""
     is_host_shutdown: bool = stored(False, added=True)
-    """Whether this entry starts an incident after the primary's host announced its shutdown."""
+    """Whether this entry starts or refuses a change of primary after a shutdown of its host."""
     leaves_hold: bool = stored(False, added=True)
     """Whether this entry starts a failover that abandons a restore or an upgrade."""
     owed_targets: tuple[str, ...] = stored((), added=True)

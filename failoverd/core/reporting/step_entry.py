@@ -109,7 +109,7 @@ def build_entry(step: StepFacts, kind: EntryKind, changes: Sequence[Change]) -> 
         and after.incident is not None
         and after.primary_report.lacks_data_directory,
         is_host_shutdown=before.incident is None
-        and after.incident is not None
+        and (after.incident is not None or outcome is IncidentOutcome.REFUSED)
         and after.memory.shut_down_primary is not None,
         leaves_hold=before.is_held and before.incident is None and after.incident is not None,
         command=event_text(event)

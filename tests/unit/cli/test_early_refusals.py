@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from click.testing import CliRunner
 
+from failoverd.api.commands import COMMANDS
 from failoverd.cli import context, restore
 from failoverd.cli.main import cli
 from failoverd.core.facts.values import WallTime
@@ -93,3 +94,20 @@ def test_refused_command_with_yes_announces_nothing(words):
     result = run_command(daemon.sees(healthy(), gone()), [*words.split(), "--yes"], None)
     assert result.output.splitlines()[-1].startswith("refused: ")
     assert "About to" not in result.output
+
+
+@pytest.mark.parametrize("command", ["switchover", "drill"])
+def test_refusal_for_a_loss_announces_no_pause_in_writes(command, monkeypatch):
+    cluster = Cluster(watching(), healthy(), streaming())
+
+    def ask(daemon, method, *request):
+        refusal = 200, {"unaccepted_loss": "it would lose rows"}
+        return cluster.asked(daemon, method, *request) if method == "GET" else refusal
+
+    monkeypatch.setattr(context, "ask", ask)
+    assert CliRunner().invoke(cli, [command]).output == "refused: it would lose rows\n"
+
+
+def test_api_blames_no_field_that_was_not_sent():
+    with pytest.raises(ValueError, match=r"^drill: expected true or false$"):
+        COMMANDS["switchover"]("ann", {"drill": "no"})

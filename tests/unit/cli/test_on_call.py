@@ -270,7 +270,7 @@ QUESTIONS = [
     (standby_far_behind, "why was I woken?", "notice", "Blocked: pg1 has crashed"),
     (standby_far_behind, "why didn't it fail over?", "status", "pg2 would lose too much"),
     (standby_far_behind, "what must I type?", "status", "primary: failoverd unfence pg1\n"),
-    (standby_far_behind, "and afterwards?", "history", "no failover was possible"),
+    (standby_far_behind, "and afterwards?", "history", "no failover was started"),
     (shut_down_by_somebody, "what happened?", "status", "pg1 was shut down cleanly;"),
     (shut_down_by_somebody, "why didn't it fail over?", "status", "on_clean_stop is wait"),
     (shut_down_by_somebody, "what must I type?", "status", "1. Promote pg2: failoverd failover\n"),

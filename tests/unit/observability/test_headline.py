@@ -7,11 +7,12 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.facts.cluster import SyncBypass
+from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
 from failoverd.core.facts.values import WallTime
 from failoverd.core.readiness import decisions
 from failoverd.core.readiness.fixes import here
 from failoverd.core.readiness.survey import warns
-from failoverd.core.state.events import OperatorPause
+from failoverd.core.state.events import Observed, OperatorPause
 from failoverd.observability.headline import headline
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.node_table import node_state
@@ -167,3 +168,22 @@ def test_status_says_that_the_switch_stopped_an_old_primary(switch, is_named):
     machine = replace(cluster.machine, memory=replace(cluster.machine.memory, primary=PG2))
     notes = node_notes(status_document("main", machine, cluster.now, cluster.policy))
     assert ("pg1 was stopped by its dead-man switch." in notes) is is_named
+
+
+def test_forecast_names_the_unlogged_rows_that_a_failover_would_lose():
+    pair = StrictPair(STRICT).runs(5, sync=WITH_KEEPER)
+    rows = Inventory((Unreplicated(UnreplicatedKind.UNLOGGED_TABLE, "public.staging"),))
+    pair.happens(Observed(pair.machine.view, inventory=rows))
+    assert pair.status["headline"][1].endswith(
+        "no commit to a logged table,"
+        " but the rows of the unlogged table public.staging would be lost."
+    )
+
+
+def test_rolled_back_incident_is_named_by_its_id():
+    story = failover()
+    entries = [(now.wall, entry) for *_, entry, now in story.steps if entry is not None]
+    last = {**summary("main", 7, entries), "outcome": "cancelled"}
+    story = Story().all_well()
+    details = status_document("main", story.machine, story.now, story.policy, last)["details"]
+    assert details[-1].endswith("was rolled back: see `failoverd report 7`.")

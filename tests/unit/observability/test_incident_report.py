@@ -385,7 +385,7 @@ def test_history_row_has_the_same_columns_for_every_outcome(succeeded):
         "failover: pg1 crashed", "pg1", "pg2", "0.4 s", "unknown", "0",
     )  # fmt: skip
     assert [row[1] for row in rows[1:]] == [
-        "false alarm about pg1", "blocked: pg1 crashed", "cancelled, pg1 was not replaced",
+        "false alarm about pg1", "blocked: pg1 crashed", "failover cancelled: pg1 crashed",
     ]  # fmt: skip
 
 

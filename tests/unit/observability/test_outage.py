@@ -493,7 +493,7 @@ async def test_outage_is_no_false_alarm_if_the_primary_starts_slowly_after_unfen
     journal = await cluster.written_to(tmp_path)
     (row,) = Incidents(journal).listed("main")
     journal.close()
-    assert history_row(row)[1:5] == ("no failover was possible: pg1 crashed", "", "", "4.0 s")
+    assert history_row(row)[1:5] == ("no failover was started: pg1 crashed", "", "", "4.0 s")
 
 
 def test_outage_of_a_switchover_includes_the_pause_and_the_redirect():

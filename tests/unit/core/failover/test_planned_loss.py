@@ -12,6 +12,8 @@ from failoverd.core.facts.evidence import WalEnd
 from failoverd.core.facts.unreplicated import UNREAD, Inventory, Unreplicated, UnreplicatedKind
 from failoverd.core.facts.values import Lsn, Timeline
 from failoverd.core.policy import Choice, Mode
+from failoverd.core.readiness.comparison.difference import Comparison
+from failoverd.core.readiness.comparison.missing_data import data_gaps
 from failoverd.core.reporting.way_out import way_out
 from failoverd.core.state.effects import Checkpoint, Fence, PreparePrimary, Redirect, Salvage, Thaw
 from failoverd.core.state.events import (
@@ -34,6 +36,8 @@ from failoverd.core.state.results import (
 from failoverd.core.state.rolling_restart import RestartRequest
 from failoverd.core.state.states import Blocked, Fencing, Reverting
 from failoverd.observability.incident_report import markdown
+from failoverd.observability.incident_summary import summary
+from failoverd.observability.incident_text import history_row
 from tests.support.builders import (
     FAILED,
     HERE,
@@ -54,6 +58,7 @@ from tests.support.builders import (
 from tests.support.failover_stages import CONFIRMED
 from tests.support.logical_slots import CDC
 from tests.support.reported import reported
+from tests.support.unblocking import run_command
 
 READY = replace(PAIR, can_rejoin=True, restart=False)
 ROWS = Inventory((Unreplicated(UnreplicatedKind.UNLOGGED_TABLE, "public.staging", "shop"),))
@@ -311,6 +316,30 @@ def test_files_of_the_old_primary_say_nothing_about_the_new_one():
     assert not cluster.machine.memory.inventory.objects
 
 
+def test_report_names_the_damaged_table_although_the_old_primary_never_returns():
+    cluster, gap = reported(READY, GateState.NONE), "1.3 MB of shop.public.big"
+    compared = {PG2: Comparison("pg1", (), missing_data=gap, is_data_compared=True)}
+    gaps = data_gaps(data_gaps({}, compared), {PG2: Comparison("pg1", ())})
+    cluster.happens(Observed(cluster.machine.view, lacking_data=frozenset({PG2}), data_gaps=gaps))
+    cluster.restarted().sees(dead(), cut_off()).told(OperatorFailover(Trigger.COMMAND, "ann", PG2))
+    cluster.promotes_pg2(unlogged_files=()).answered(Redirect, NotConfigured(WORDS))
+    assert f"- Lost: {gap}" in report_of(cluster)
+    assert f"pg2 lacked {gap} when" in report_of(cluster)
+    assert "unreplicated data" not in report_of(cluster)
+
+
+@pytest.mark.parametrize("failures", [0, 5])
+def test_report_says_that_names_follow_and_gets_them_after_any_number_of_attempts(failures):
+    cluster = failed_over(unlogged_files=FILES).answered(Thaw, Thawed(WORDS))
+    assert "read this report again" in report_of(cluster)
+    for _ in range(failures):
+        cluster.answered(PreparePrimary, EffectFailed("not_equipped", WORDS))
+        cluster.sees(dead(), healthy(timeline=2), after=60)
+    cluster.answered(PreparePrimary, PrimaryPrepared(WORDS, emptied=ROWS))
+    assert "public.staging (in shop) is empty on pg2" in report_of(cluster)
+    assert "read this report again" not in report_of(cluster)
+
+
 def test_accepted_loss_is_reported_but_needs_no_ack():
     policy = replace(READY, accepted_losses=frozenset({"unreplicated_data"}))
     cluster = failed_over(policy, unlogged_files=FILES)
@@ -331,3 +360,24 @@ def test_slot_that_a_promotion_by_hand_loses_is_remembered():
     daemon = watching(replace(READY, mode=Mode.OBSERVE), primary=healthy(slots=(CDC,)))
     (loss,) = lasting(daemon, dead(), healthy(timeline=2)).machine.memory.losses
     assert [item.name for item in loss.objects.objects] == ["cdc"]
+
+
+def test_history_names_the_shutdown_and_does_not_call_a_withheld_failover_impossible():
+    cluster = knowing(reported(READY, GateState.NONE), ROWS)
+    cluster.sees(LEAVING, streaming()).answered(Checkpoint, Checkpointed(WORDS, ROWS))
+    lasting(lasting(cluster, LEAVING, streaming()), gone(), cut_off())
+    refusal = [(r.at, r.entry) for _, r in cluster.journal if r.entry.outcome == "refused"]
+    happened = history_row(summary("main", "s1", refusal))[1]
+    assert happened == "no failover was started: pg1's host was shut down"
+
+
+def test_refusal_offers_to_keep_the_rows_and_says_what_else_the_option_accepts():
+    daemon = watching(READY).told(OperatorSwitchover("ann"))
+    why = daemon.answered(Checkpoint, Checkpointed(WORDS, ROWS)).state.why
+    assert "SET LOGGED" in why
+    assert "--lose-slots, which gives up any unlogged data, slot or backup" in why
+
+
+def test_ack_says_which_loss_it_acknowledges():
+    output = run_command(failed_over(unlogged_files=FILES), ["ack"], None).output
+    assert "no longer warns of this loss: The change to pg2 lost the unlogged data" in output

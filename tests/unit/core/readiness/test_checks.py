@@ -88,6 +88,7 @@ NAMELESS = Receiver("waiting", "192.0.2.11", 5432, 0.1)
 AGENT_TIMEOUT = RungTrial("agent", False, "Connection timed out")
 LONG = Reader(4711, "report", "psql", 1200.0)
 UNLOGGED = Inventory((Unreplicated(UnreplicatedKind.UNLOGGED_TABLE, "public.baskets", "shop"),))
+SEQUENCE = Inventory((Unreplicated(UnreplicatedKind.UNLOGGED_SEQUENCE, "public.tickets", "shop"),))
 UNINSPECTED = Inventory((Unreplicated(UnreplicatedKind.UNINSPECTED_DATABASE, "shop"),))
 REFUSED = Verification(Reach.FAILED, "it reaches no server")
 DEAF = RedirectProblem("it would not answer", (here("listen"),), PG2)
@@ -233,6 +234,8 @@ BROKEN = [
      "the packages that only the primary has"),
     ("unreplicated_data", of_host(PG1, inventory=UNLOGGED), WARN, "public.baskets (in shop)",
      "alter table public.baskets set logged"),
+    ("unreplicated_data", of_host(PG1, inventory=SEQUENCE), WARN, "a failover resets",
+     "alter sequence public.tickets set logged"),
     ("unreplicated_data", of_host(PG1, inventory=UNINSPECTED), WARN, "could not be inspected",
      "psql -d shop"),
     ("readable_files", of_host(PG2, unreadable=("/data/a b",)), WARN, "cannot read '/data/a b'",
