@@ -126,7 +126,7 @@ from failoverd.core.reconcile.rolling_restart import update_rolling_restart
 from failoverd.core.reconcile.split_brain import update_split_brain
 from failoverd.core.reconcile.start_gates import update_gates
 from failoverd.core.reconcile.sync_standbys import restore_receivers, update_sync_standbys
-from failoverd.core.reconcile.wal_retention import update_wal_retention
+from failoverd.core.reconcile.wal_retention import update_backup_gaps, update_wal_retention
 from failoverd.core.state import events
 from failoverd.core.state.adaptation import adapt, after_clock_was_set
 from failoverd.core.state.effects import Effect, Thaw
@@ -235,6 +235,7 @@ BEFORE_TRANSITION: tuple[tuple[On, Callable[[Machine, Inputs], Machine]], ...] =
     (On.POLL_OUTSIDE_FAILOVER, lambda m, i: update_fallback(m, i.policy)),
     (On.POLL_OUTSIDE_FAILOVER, lambda m, i: update_logical_slots(m, i.now, i.policy)),
     (On.POLL_OUTSIDE_FAILOVER, lambda m, i: update_derived(m, i.policy)),
+    (On.POLL_OUTSIDE_FAILOVER, lambda m, i: update_backup_gaps(m, i.policy)),
     (On.POLL_OUTSIDE_FAILOVER, lambda m, i: update_wal_retention(m, i.now, i.policy)),
     # A restart of the primary must be known before Suspect decides on a failover.
     (On.POLL, lambda m, i: update_restarts(m, i.now, i.policy)),

@@ -68,8 +68,9 @@ def next_steps(head: IncidentSummary, records: TimedEntries) -> list[str]:
                 steps.append(ACKNOWLEDGE)
             return [*filter(None, steps)]
         case IncidentOutcome.CANCELLED if any(entry.undo_incomplete for _, entry in records):
+            kind = "switchover" if head["trigger"] == "switchover" else "failover"
             return [
-                "The failover was cancelled, but at that time the cluster was not yet back in its"
+                f"The {kind} was cancelled, but at that time the cluster was not yet back in its"
                 " earlier state: some changes may still have to be undone. Run `failoverd status`"
                 " to see what is still pending."
             ]

@@ -13,6 +13,7 @@ from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ServerFacts, Slot
 from failoverd.core.facts.logical_slots import LOST
 from failoverd.core.facts.reserved_names import SLOT_NAME, slot_name
+from failoverd.core.facts.unreplicated import Unreplicated, UnreplicatedKind
 from failoverd.core.facts.values import NodeName
 
 CREATED = "reserved"
@@ -110,3 +111,8 @@ def unretained_consumers(
     limit_bytes = kept_bytes + 2 * segment_bytes
     slots = (slot for slot in consumer_slots(primary.slots, memory, nodes) if not slot.temporary)
     return [slot for slot in slots if (slot.retained_bytes or 0) > max(limit_bytes, 0)]
+
+
+def backup_gap(slot: str, *, is_certain: bool = True) -> Unreplicated:
+    extent = f"WAL that the consumer of the slot {slot} still needs"
+    return Unreplicated(UnreplicatedKind.BACKUP, slot, may_be_empty=not is_certain, extent=extent)

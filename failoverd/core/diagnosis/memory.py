@@ -310,6 +310,10 @@ class Memory:
     """The nodes that lacked pages of a table or index when they were last compared as standbys."""
     data_gaps: Mapping[NodeName, str] = stored(factory=dict[NodeName, str], added=True)
     """What each node in `lacking_data` lacked, in words for the report."""
+    backup_gaps: Mapping[NodeName, Inventory] = stored(
+        factory=dict[NodeName, Inventory], added=True, lazy=True
+    )
+    """The WAL of the primary's consumers that each standby did not retain at the last poll."""
     other_collations: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
     """The standbys that may sort text differently, as of their last comparison with a primary."""
     keep_from: Lsn | None = stored(None, added=True, lazy=True)

@@ -90,9 +90,9 @@ class Unreplicated:
     two_phase: bool = stored(False, added=True)
     """Whether a logical slot decodes prepared transactions."""
     may_be_empty: bool = stored(False, added=True)
-    """Whether an unlogged relation is listed only because nothing shows that it was empty."""
+    """Whether it is listed only because nothing shows that it lost nothing, or was empty."""
     extent: str = stored("", added=True)
-    """Which table data a node lacks, as in "2.7 MB of shop.public.invoices", if that is known."""
+    """Which table data or WAL is lost, as in "2.7 MB of shop.public.invoices", if that is known."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -64,13 +64,13 @@ def effects_of(inventory: Inventory, change: str = "a switchover or failover") -
 
 def losses_text(inventory: Inventory) -> str:
     """List what these objects lose in a promotion, or return "" if there are none."""
-    doubtful = tuple(item for item in inventory.objects if item.may_be_empty)
+    doubtful = tuple(item for item in inventory.objects if item.may_be_empty and not item.extent)
     others = tuple(item for item in inventory.objects if not (item.may_be_empty or item.extent))
     possible = replace(inventory, objects=doubtful)
     is_counted = bool(possible.of_kind(UnreplicatedKind.UNLOGGED_TABLE))
     known = Inventory(others, 0 if is_counted else inventory.unlisted_tables)
     losses = [_LOSSES[kind].format(names) for kind, names in _by_kind(known)]
-    losses += [item.extent for item in inventory.objects if item.extent]
+    losses += ["possibly " * i.may_be_empty + i.extent for i in inventory.objects if i.extent]
     return listed([*losses, *(f"any contents of the {n}" for _, n in _by_kind(possible))], "")
 
 
@@ -135,6 +135,14 @@ def repair(item: Unreplicated, primary: str) -> tuple[str, str]:
                 f"Every unlogged table is empty on {primary}. List them in each database.",
                 psql_in("postgres", LIST_UNLOGGED),
             )
+        case UnreplicatedKind.BACKUP if item.may_be_empty:
+            return (
+                f"No slot on {primary} retains the {item.extent}. Connect that consumer to"
+                f" {primary} now. If it cannot resume, take a new base backup.",
+                "",
+            )
+        case UnreplicatedKind.BACKUP if item.extent:
+            return f"{primary} lacks {item.extent}. Take a new base backup.", ""
         case UnreplicatedKind.BACKUP:
             return "A backup has a gap in its WAL. Take a new base backup.", ""
         case UnreplicatedKind.LOGICAL_SLOT:

@@ -15,6 +15,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from failoverd.core.diagnosis.consumer_slots import (
+    backup_gap,
     consumer_slots,
     retaining_slot,
     unretained_consumers,
@@ -111,7 +112,9 @@ def expected_loss(machine: Machine, node: NodeName, policy: Policy) -> Inventory
     loss = loss.with_slots(_expected_lost_slots(machine, node, policy))
     if report.announces_shutdown or (report.writable and memory.planned_stop is None):
         return loss
-    loss = loss.plus(backup_loss(_consumers_at_stake(machine, node, policy), policy).objects)
+    if gaps := [backup_gap(slot) for slot in _consumers_at_stake(machine, node, policy)]:
+        # These name the slots, unlike what an aborted handover has recorded.
+        loss = loss.without(UnreplicatedKind.BACKUP).plus(gaps).unaccepted(policy.accepted_losses)
     if _lacks_unarchived_wal(machine, node):
         loss = loss.plus(backup_loss(["archive"], policy).objects)
     unlogged = unlogged_loss(memory.inventory, policy)

@@ -106,7 +106,16 @@ def left_behind(machine: Machine) -> Inventory:
     inventory = _with_candidates_subscriptions(inventory, machine)
     if state is not None:
         inventory = with_lacking_data(inventory, state.candidate, machine.memory)
+        inventory = inventory.plus(_backup_gaps(machine, state.candidate))
     return inventory.affected(has_all_wal=_promotes_with_all_wal(machine))
+
+
+def _backup_gaps(machine: Machine, node: NodeName) -> list[Unreplicated]:
+    """Return the consumers' WAL that a standby does not retain."""
+    incident, gaps = machine.incident, machine.memory.backup_gaps.get(node, Inventory())
+    # A switchover has verified the doubtful ones, after they had time to catch up.
+    has_waited = incident and incident.trigger is Trigger.SWITCHOVER and not incident.lose_slots
+    return [gap for gap in gaps.objects if not (has_waited and gap.may_be_empty)]
 
 
 def with_lacking_data(inventory: Inventory, node: NodeName, memory: Memory) -> Inventory:

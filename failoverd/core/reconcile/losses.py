@@ -59,6 +59,7 @@ def loss_of_change(before: Machine, after: Machine) -> Loss | None:
     )
     objects = before.memory.inventory.with_slots(fates).without(UnreplicatedKind.SUBSCRIPTION)
     objects = with_lacking_data(objects, new, before.memory)
+    objects = objects.plus(before.memory.backup_gaps.get(new, Inventory()).objects)
     return Loss(old, new, objects, Commits.UNKNOWN, awaits_names=True)
 
 

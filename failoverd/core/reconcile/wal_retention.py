@@ -14,13 +14,17 @@ from dataclasses import replace
 
 from failoverd.core.diagnosis.consumer_slots import (
     RETAINING_SLOT,
+    SEGMENT_BYTES,
+    backup_gap,
     consumer_slots,
     retaining_slot,
     slots_to_inherit,
+    unretained_consumers,
 )
 from failoverd.core.diagnosis.streaming import streams_on
 from failoverd.core.facts.backoff import Backoff
-from failoverd.core.facts.cluster import ServerFacts
+from failoverd.core.facts.cluster import ServerFacts, Slot
+from failoverd.core.facts.unreplicated import Inventory, Unreplicated
 from failoverd.core.facts.values import NodeName, Now, is_due
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state.effects import RetainWal
@@ -62,6 +66,33 @@ def update_wal_retention(machine: Machine, now: Now, policy: Policy) -> Machine:
             request, last = RetainWal(node, machine.epoch, slots), machine.wal_retention.get(node)
             retention[node] = _next_retention(request, last, server, primary, now)
     return replace(machine, wal_retention=retention)
+
+
+def update_backup_gaps(machine: Machine, policy: Policy) -> Machine:
+    """Note what each standby's promotion would cost the consumers, which no later poll can show."""
+    memory, primary = machine.memory, machine.view.server(machine.memory.primary)
+    if primary is None or primary.written_lsn is None:
+        return machine
+    gaps: dict[NodeName, Inventory] = {}
+    for node in policy.nodes.keys() - {memory.primary}:
+        report = machine.view.report(node)
+        gap = memory.backup_gaps.get(node, Inventory())
+        if report.server is not None and report.server.received_lsn is not None:
+            oldest = None if report.host.facts is None else report.host.facts.oldest_wal
+            slots = unretained_consumers(primary, report.server, memory, policy.nodes)
+            kept_bytes = None if oldest is None else primary.written_lsn - oldest
+            gap = Inventory(tuple(_gap_of(slot, kept_bytes) for slot in slots))
+        if gap.objects:
+            gaps[node] = gap
+    if gaps == memory.backup_gaps:
+        return machine
+    return replace(machine, memory=replace(memory, backup_gaps=gaps))
+
+
+def _gap_of(slot: Slot, kept_bytes: int | None) -> Unreplicated:
+    # A connected consumer may yet catch up, and WAL that no slot retains may still be on disk.
+    is_removed = kept_bytes is not None and (slot.retained_bytes or 0) > kept_bytes + SEGMENT_BYTES
+    return backup_gap(slot.name, is_certain=is_removed and not slot.active)
 
 
 def _has_slot(server: ServerFacts | None) -> bool:

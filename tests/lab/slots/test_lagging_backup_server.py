@@ -81,6 +81,24 @@ def test_disconnected_backup_server_has_no_gap_after_a_drill_and_a_crash(lab):
     cluster.pg2.sql("checkpoint")
     backup.start_receiver()
     backup.wait_until_complete(cluster.pg2)
+    assert "still needs" not in lab.monitor.failoverd("report").stdout
+
+
+@pytest.mark.campaign
+def test_crash_that_leaves_a_backup_with_a_gap_is_reported_as_a_loss(lab):
+    cluster, backup = pair_with_backup_server(lab, max_slot_wal_keep_size="-1")
+    backup.stop_receiver()
+    write_burst(cluster.pg1, cluster.pg2)
+    assert "could leave it with a gap" in lab.monitor.failoverd("check", check=False).stdout
+    cluster.pg1.kill9_all()
+
+    def warns_of_loss():
+        return any(p["subject"] == "data_loss" for p in cluster.status()["verdict"]["problems"])
+
+    cluster.wait_until(warns_of_loss, 60, "the loss is reported")
+    report = lab.monitor.failoverd("report").stdout
+    assert "data loss" in report.partition("\n")[0]
+    assert "WAL that the consumer of the slot backup still needs" in report
 
 
 def test_switchover_to_a_standby_without_the_wal_is_aborted_or_waits(lab):

@@ -135,6 +135,7 @@ def test_clean_stop_waits_for_a_backup_that_may_be_far_behind(
         return replace(stopped(())(name, at), last_server=last)
 
     assert isinstance(lasting(daemon, primary, cut_off()).state, state)
+    assert state is not Blocked or "the consumer of the slot barman" in daemon.state.why
 
 
 FAR = HERE + (1 << 30)
@@ -338,6 +339,34 @@ def test_report_says_that_names_follow_and_gets_them_after_any_number_of_attempt
     cluster.answered(PreparePrimary, PrimaryPrepared(WORDS, emptied=ROWS))
     assert "public.staging (in shop) is empty on pg2" in report_of(cluster)
     assert "read this report again" not in report_of(cluster)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(
+    ("behind_mb", "oldest_wal", "title"),
+    [
+        (64, Lsn(HERE), "completed with data loss"),
+        (64, Lsn(0), "completed with possible data loss"),
+        (64, None, "completed with possible data loss"),
+        (20, Lsn(HERE), "succeeded"),
+    ],
+)
+def test_crash_reports_the_wal_of_a_backup_that_the_standby_did_not_retain(
+    behind_mb, oldest_wal, title, restarts
+):
+    def standby(name, at):
+        report = streaming()(name, at)
+        facts = replace(report.host.facts, oldest_wal=oldest_wal)
+        return replace(report, host=replace(report.host, facts=facts))
+
+    barman = Slot("barman", False, "reserved", behind_mb << 20)
+    cluster = reported(READY, GateState.NONE).sees(healthy(slots=(barman,)), standby)
+    cluster = cluster.restarted() if restarts else cluster
+    lasting(cluster, dead(), cut_off()).promotes_pg2(unlogged_files=())
+    cluster.answered(Redirect, NotConfigured(WORDS)).sees(dead(), healthy(timeline=2))
+    assert report_of(cluster).partition("\n")[0].endswith(f": {title}")
+    is_reported = "the consumer of the slot barman" in report_of(cluster)
+    assert is_reported == has_loss_problem(cluster) == (title != "succeeded")
 
 
 def test_accepted_loss_is_reported_but_needs_no_ack():
