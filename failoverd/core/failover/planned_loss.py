@@ -40,7 +40,10 @@ from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Incident, Promoting
 from failoverd.text import listed
 
-TO_ACCEPT = "To accept that, add --lose-slots, which gives up any unlogged data, slot or backup"
+TO_ACCEPT = (
+    "To accept that, add --lose-slots to switchover, drill or restart. That option gives up any"
+    " unlogged data, slot or backup"
+)
 
 
 def must_keep_everything(incident: Incident, machine: Machine) -> bool:

@@ -406,7 +406,7 @@ def _after_inspection(
     return _abort(
         state,
         f"{'; '.join(reasons)}.{choice or ' Let it catch up first.'} To accept a gap in the backup,"
-        " add --lose-slots",
+        " add --lose-slots to switchover, drill or restart",
     )
 
 

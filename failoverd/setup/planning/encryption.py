@@ -27,10 +27,7 @@ from failoverd.setup.steps.steps import RELOAD, Step
 VALID_DAYS = 36500
 """Channel binding ignores the dates, so an expiry would only raise a false alarm."""
 
-EFFECT = (
-    "New connections use TLS if they prefer it. Open ones, such as that of a running pg_receivewal,"
-    " stay unencrypted until they reconnect."
-)
+EFFECT = "Only new connections can use TLS."
 _MARKER_TEXT = "While this file exists, failoverd requires servers to prove their identity.\n"
 
 

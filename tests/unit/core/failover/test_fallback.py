@@ -23,6 +23,7 @@ from failoverd.core.state.states import Blocked, Fencing
 from failoverd.journal.records import TimedEntry, false_alarms
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.incident_text import history_row
+from failoverd.observability.status_document import status_document
 from tests.support.builders import (
     FAILED,
     HERE,
@@ -114,6 +115,8 @@ def test_keeper_drops_wal_once_an_absent_standby_has_filled_it():
         daemon.report = replace(FULL, state=KeeperState.STREAMING, room_bytes=99 * SEGMENT)
         daemon.sees(healthy(BEYOND, sync=WITH_KEEPER, senders=(keeper_row(BEYOND),)), gone())
     assert daemon.settings == {} and daemon.machine.fallback is not None
+    problems = status_document("main", daemon.machine, daemon.now, daemon.policy)["verdict"]
+    assert "No standby has all of pg1's commits." in [p["sentence"] for p in problems["problems"]]
 
 
 @pytest.mark.parametrize(("position", "is_over"), [(HERE, False), (BEYOND - SEGMENT, True)])

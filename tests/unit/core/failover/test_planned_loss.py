@@ -404,7 +404,8 @@ def test_refusal_offers_to_keep_the_rows_and_says_what_else_the_option_accepts()
     daemon = watching(READY).told(OperatorSwitchover("ann"))
     why = daemon.answered(Checkpoint, Checkpointed(WORDS, ROWS)).state.why
     assert "SET LOGGED" in why
-    assert "--lose-slots, which gives up any unlogged data, slot or backup" in why
+    assert "--lose-slots to switchover, drill or restart" in why  # `maintenance` lacks it.
+    assert "gives up any unlogged data, slot or backup" in why
 
 
 def test_ack_says_which_loss_it_acknowledges():

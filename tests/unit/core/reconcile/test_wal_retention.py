@@ -120,7 +120,7 @@ def test_switchover_that_could_break_a_backup_is_aborted(lacking, advice):
     assert not state.restart
     assert "pg3 does not retain it" in state.why
     assert advice in state.why
-    assert state.why.endswith("add --lose-slots")
+    assert state.why.endswith("add --lose-slots to switchover, drill or restart")
 
 
 @pytest.mark.parametrize("options", [{"lose_slots": True}, {"to": PG2}])
