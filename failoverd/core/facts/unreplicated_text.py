@@ -51,6 +51,8 @@ _LOSSES = {
     UnreplicatedKind.TABLE_DATA: "some table data",
 }
 
+_IF_BLANK = 'If that fails with "bad magic number", drop the sequence and create it again.'
+
 LIST_UNLOGGED = "select oid::regclass from pg_class where relkind = 'r' and relpersistence = 'u'"
 
 
@@ -118,7 +120,8 @@ def repair(item: Unreplicated, primary: str) -> tuple[str, str]:
         case UnreplicatedKind.UNLOGGED_TABLE if item.may_be_empty:
             return f"{label} is empty on {primary}. If it had rows, load them again.", ""
         case UnreplicatedKind.UNLOGGED_SEQUENCE if item.may_be_empty:
-            return f"{label} is at its start on {primary}. If it was used, call setval().", ""
+            advice = f"{label} is at its start on {primary}. If it was used, call setval()."
+            return f"{advice} {_IF_BLANK}", ""
         case UnreplicatedKind.TABLE_DATA:
             return (
                 f"{primary} lacked {item.extent or 'pages of a table or index'} when it was last"
@@ -129,7 +132,10 @@ def repair(item: Unreplicated, primary: str) -> tuple[str, str]:
         case UnreplicatedKind.UNLOGGED_TABLE:
             return f"{label} is empty on {primary}. Load its rows again from their source.", ""
         case UnreplicatedKind.UNLOGGED_SEQUENCE:
-            return f"{label} has started over on {primary}. Advance it with setval().", ""
+            return (
+                f"{label} has started over on {primary}. Advance it with setval(). {_IF_BLANK}",
+                "",
+            )
         case UnreplicatedKind.UNLOGGED_FILE | UnreplicatedKind.UNINSPECTED_DISK:
             return (
                 f"Every unlogged table is empty on {primary}. List them in each database.",

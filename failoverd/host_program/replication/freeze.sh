@@ -31,6 +31,17 @@ restore_signal_file() {
 	[ "$OWN_TIMELINE" != "$CONTROL_TIMELINE" ] || { create_standby_signal && owned "$DATA/standby.signal"; }
 }
 
+# Run a restartpoint if the init fork of an unlogged sequence is still blank on disk. Replay leaves
+# that page in memory, but a promotion copies the file, after which the sequence cannot be used. This
+# needs a checkpoint later in the WAL, such as a shutdown's. Source: seq_redo and ResetUnloggedRelations.
+# It may outlast the call, so it must keep none of the call's descriptors open.
+flush_init_forks() {
+	exec </dev/null 2>/dev/null 3<&- 4>&- 5>&- 6>&- 7<&- 8<&- 9<&-
+	# shellcheck disable=SC2086 # one word per file
+	blank=$(cd "$DATA" && forks=$(list_init_forks) && [ -n "$forks" ] && head -q -c 16 $forks | od -v -A n -t x8 | grep -c -x '[ 0]*')
+	[ "${blank:-0}" = 0 ] || echo checkpoint | sql 3 >/dev/null
+}
+
 # Freeze the standby. restore_command stays active, because archived WAL holds commits that the new
 # primary needs, unless the method is `hold`.
 verb_freeze() {
@@ -58,7 +69,7 @@ max_standby_streaming_delay = '0'"
 		not_done not_frozen "$(complaint "$query_output")"
 	case $query_output in
 	unwritten) not_done not_frozen "$(unwritten "$DATA/postgresql.auto.conf")" ;;
-	timeline=*position=*) ;;
+	timeline=*position=*) [ "$FD_method" = hold ] || : "$(flush_init_forks | timeout -k 1 1.5 cat &)" ;;
 	timeline=*)
 		scan
 		each_process end_receiver

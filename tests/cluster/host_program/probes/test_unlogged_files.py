@@ -164,3 +164,39 @@ async def test_planned_fence_interrupts_a_slow_shutdown_only_without_unlogged_ro
 
 async def test_routine_probe_of_a_standby_reports_where_its_wal_begins(standby):
     assert (await servers.host_client(standby).call("status", safeguards="0")).field("oldest_wal")
+
+
+@pytest.mark.parametrize("binaries", servers.each_major())
+@pytest.mark.parametrize("ending", ["shutdown", "crash after a checkpoint"])
+@pytest.mark.parametrize("change", ["select", "truncate jobs restart identity"])
+async def test_new_unlogged_sequence_works_after_a_promotion(
+    installations, binaries, work_dir, running, change, ending
+):
+    installation = installations(binaries)
+    primary = running(servers.start_primary(installation, work_dir))
+    standby = running(servers.start_standby(installation, work_dir, primary))
+    postgres.sql(primary, f"create unlogged table jobs (id serial primary key); {change};")
+    end = postgres.sql(primary, "checkpoint; select pg_current_wal_flush_lsn();").split()[-1]
+    replayed = f"select pg_last_wal_replay_lsn() >= '{end}';"
+    servers.wait_until(lambda: postgres.sql(standby, replayed) == "t", "it is replayed")
+    postgres.stop(primary, "fast" if ending == "shutdown" else "immediate")
+    assert (await servers.host_client(standby).act("freeze")).done
+    postgres.sql(standby, "select pg_promote();")
+    assert postgres.sql(standby, "select nextval('jobs_id_seq');") == "1"
+
+
+async def test_freeze_does_not_wait_for_a_restartpoint_that_hangs(installation, work_dir, running):
+    primary = running(servers.start_primary(installation, work_dir))
+    standby = running(servers.start_standby(installation, work_dir, primary))
+    (standby.data_dir / "base" / "1" / "99999_init").write_bytes(bytes(8192))
+    checkpointer = "select pid from pg_stat_activity where backend_type = 'checkpointer';"
+    pid = int(postgres.sql(standby, checkpointer))
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        client = servers.host_client(standby)
+        assert (await client.act("freeze")).done
+        waiting = "select count(*) from pg_stat_activity where query = 'checkpoint';"
+        assert postgres.sql(standby, waiting) == "1"
+        assert (await client.act("freeze", method="hold")).done  # The lock has been released.
+    finally:
+        os.kill(pid, signal.SIGCONT)
