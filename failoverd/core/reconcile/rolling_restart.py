@@ -176,6 +176,7 @@ def _after_reply(
             if result.reason == results.STILL_STOPPING:
                 until = WallTime(now.wall + STEP_LIMIT_S + policy.limits.start_s)
                 plan = replace(plan, until=until)
+                why = f"{plan.node} is still shutting down, and has unlogged data to write"
             retry_at = in_seconds(now, RETRY_S)
             retry = replace(plan, attempt=plan.attempt + 1, retry_at=retry_at, failure=why)
             return replace(machine, rolling_restart=retry)

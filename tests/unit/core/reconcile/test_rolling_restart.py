@@ -130,6 +130,7 @@ def test_restart_lasts_as_long_as_the_primary_writes_its_unlogged_data():
         daemon.sees(stopping, cut_off(), after=30)
         daemon.answered(StopAndStart, EffectFailed(STILL_STOPPING, WORDS))
         assert step(daemon.sees(stopping, cut_off(), after=2)) is RollingStep.RESTARTING
+    assert daemon.machine.rolling_restart.failure.startswith("pg1 is still shutting down")
     assert step(daemon.answered(StopAndStart, Restarted(WORDS))) is RollingStep.VERIFYING
 
 
