@@ -183,7 +183,7 @@ def _cluster(cluster: ClusterOnPage) -> str:
     now, forecast = status["headline"]
     # The header has two lines. A forecast that would need a third goes below the diagram.
     fits = len(now) <= HEADING_COLUMNS and len(forecast) <= TEXT_COLUMNS
-    fits = fits and not status.get("next_steps")  # The steps come before any explanation.
+    fits = fits and not status["next_steps"]  # The steps come before any explanation.
     notes = filter(None, ["" if fits else forecast, *status["details"]])
     columns = node_columns([status])
     nodes = [tuple(map(escape, node_row(*item, columns))) for item in status["nodes"].items()]
@@ -222,7 +222,7 @@ def _protection(status: Status) -> str:
         if cooldown_s
         else "none",
     }
-    if (synchronous := status.get("synchronous")) is not None:
+    if (synchronous := status["synchronous"]) is not None:
         in_force = "in force" if synchronous["in_force"] else "not in force"
         facts["Synchronous replication"] = f"{synchronous['mode']}, {in_force}"
     facts |= {f"Site {name}": site["sentence"] for name, site in status.get("sites", {}).items()}

@@ -131,14 +131,14 @@ def _verdict_of_checks(readiness: Readiness, *, is_unmonitored: bool = False) ->
     if failed:
         return f"The check{'s' * (len(failed) > 1)} {they(failed, 'fails', 'fail')}."
     # A standby's failure is only a warning if another standby could take over.
-    has_standby_failure = any(c.get("downgraded") and c.get("hazard") for c in readiness["checks"])
+    has_standby_failure = any(c["downgraded"] and c["hazard"] for c in readiness["checks"])
     opening = "No check of the whole cluster fails" if has_standby_failure else "No check fails"
     opening += ", but no daemon monitors this cluster." if is_unmonitored else "."
     return " ".join([opening, *_hazards(readiness)])
 
 
 def _hazards(readiness: Readiness) -> list[str]:
-    return list(dict.fromkeys(filter(None, (check.get("hazard") for check in readiness["checks"]))))
+    return list(dict.fromkeys(filter(None, (check["hazard"] for check in readiness["checks"]))))
 
 
 def _fresh_status(
@@ -160,8 +160,8 @@ def _fresh_status(
 
 def verdict_of(status: Status, document: Readiness) -> tuple[str, str]:
     """Return the verdict and the forecast of a status that was read after these checks."""
-    verdict, forecast = status.get("headline") or (_verdict_of_checks(document), "")
-    is_calm = "verdict" in status and status["verdict"]["level"] in ("well", "pending")
+    verdict, forecast = status["headline"]
+    is_calm = status["verdict"]["level"] in ("well", "pending")
     if is_calm and (document["ready"] is False or _hazards(document)):
         verdict = _verdict_of_checks(document)  # The cluster has changed since the checks ran.
     return verdict, forecast
@@ -202,7 +202,7 @@ def check_lines(cluster: str, document: Readiness, *, everything: bool) -> Itera
                     yield from (f"      fix: {line}" for line in result["fix"].splitlines())
                 shown_fixes.add(result["fix"])
     for result in document["checks"]:
-        if result.get("note"):  # The daemon of an earlier release omits this field.
+        if result["note"]:
             where = f"{cluster}/{result['node']}" if result["node"] else cluster
             yield f"note  {where}: {result['sentence']}"
     yield from _skipped_check_lines(cluster, document["checks"], everything=everything)
@@ -217,7 +217,7 @@ def _with_each_timeout_once(checks: list[CheckResult]) -> Iterator[CheckResult]:
     """Yield the results, with only one for all those that report nothing but the same timeout."""
     groups: dict[tuple[str | None, str], list[CheckResult]] = {}
     for result in checks:
-        if activity := result.get("timed_out"):
+        if activity := result["timed_out"]:
             groups.setdefault((result["node"], activity), []).append(result)
         else:
             yield result

@@ -53,8 +53,6 @@ def _comparison(daemon: str | Remote, text: str) -> CandidateComparison | str:
         return f"no daemon answers on {daemon.url if isinstance(daemon, Remote) else daemon}"
     if status == 200:
         return cast("CandidateComparison", answer)
-    if status == 404 and not isinstance(daemon, Remote):
-        return "the running daemon is too old for that"
     return f"the daemon answered with HTTP {status}"
 
 

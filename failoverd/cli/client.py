@@ -13,9 +13,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from failoverd.cli.older_daemon import fill_in
 from failoverd.config.default_paths import CONTROL_SOCKET, own_socket
-from failoverd.observability.documents import LoadedFile
+from failoverd.observability.documents import LoadedFile, Status
 
 DEFAULT_CONFIG = "/etc/failoverd/config.yaml"
 _STATUS = re.compile(r"/api/v1/clusters(/(?P<cluster>[^/]+))?")
@@ -27,6 +26,10 @@ class Unreachable(Exception):  # noqa: N818 - the name states what happened
 
 class TimedOut(Exception):  # noqa: N818 - the name states what happened
     """The daemon did not answer in time."""
+
+
+class TooOld(Exception):  # noqa: N818 - the name states what happened
+    """The daemon is from before the previous release."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,15 +130,19 @@ def ask(
     *,
     accept: str = "*/*",
 ) -> tuple[int, Any]:
-    """Send a request like `ask_as_received`, but fill in what an older daemon's statuses lack."""
-    http_status, answer = ask_as_received(daemon, method, where, body, timeout_s, accept=accept)
+    """Send a request like `exchange`, but raise TooOld if a status lacks a required field."""
+    http_status, answer = exchange(daemon, method, where, body, timeout_s, accept=accept)
     if http_status == 200 and isinstance(answer, dict) and (route := _STATUS.fullmatch(where)):
-        for status in [answer] if route["cluster"] else answer["clusters"]:
-            fill_in(status)
+        statuses = [answer] if route["cluster"] else answer["clusters"]
+        if any(Status.__required_keys__ - status.keys() for status in statuses):
+            raise TooOld(
+                "The running daemon is too old for this program.\n"
+                "To restart it: systemctl restart failoverd"
+            )
     return http_status, answer
 
 
-def ask_as_received(
+def exchange(
     daemon: str | Remote | OtherDaemon,
     method: str,
     where: str,

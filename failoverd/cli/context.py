@@ -20,7 +20,6 @@ from failoverd.cli.client import (
     TimedOut,
     Unreachable,
     ask,
-    ask_as_received,
     config_path,
     is_loaded_file,
     socket_path,
@@ -86,9 +85,6 @@ class Context:
         except TimedOut as error:
             return OtherDaemon(self.config, timeout=str(error)) if needs_answer else address
         if status != 200 or "file" not in loaded:
-            if self.config != DEFAULT_CONFIG and status == 404:
-                warning = f"the daemon is too old to confirm that it runs with {self.config}"
-                click.echo(f"WARNING: {warning}", err=True)
             return address
         if is_loaded_file(self.config, loaded):
             return address
@@ -105,16 +101,13 @@ class Context:
         where: str,
         body: dict[str, Any] | None = None,
         timeout_s: float = 10.0,
-        *,
-        as_received: bool = False,
     ) -> tuple[int, Any]:
         """Send a request to the daemon. Exit with status 3 or 4 if it does not respond."""
         is_command = method == "POST" and where.rpartition("/")[2] not in QUERIES
         if is_command:
             changes.begin_change()
-        send = ask_as_received if as_received else ask
         try:
-            status, answer = send(self.daemon, method, where, body, timeout_s)
+            status, answer = ask(self.daemon, method, where, body, timeout_s)
         except Unreachable as error:
             fail(self.why_unreachable(error), EXIT_UNREACHABLE)
         except TimedOut as error:
@@ -148,12 +141,12 @@ class Context:
             pass  # The file may exist in a directory that this user cannot read.
         return str(error)
 
-    def statuses(self, *, as_received: bool = False) -> list[Status]:
+    def statuses(self) -> list[Status]:
         """Return the status of the selected cluster, or of all clusters if none is selected.
 
-        Exit with status 1 if the selected cluster does not exist. `as_received` is for --json.
+        Exit with status 1 if the selected cluster does not exist.
         """
-        _, body = self.ask("GET", "/api/v1/clusters", as_received=as_received)
+        _, body = self.ask("GET", "/api/v1/clusters")
         statuses: list[Status] = body["clusters"]
         names = self.selected([status["cluster"] for status in statuses])
         return [status for status in statuses if status["cluster"] in names]
@@ -247,7 +240,7 @@ class Context:
 
     def confirm_resuming(self, status: Status) -> None:
         """Warn if ending the pause may start a failover right away, or makes commits wait."""
-        synchronous, hang = status.get("synchronous"), None
+        synchronous, hang = status["synchronous"], None
         if synchronous and status["paused_by"] and not synchronous["relaxed_by"]:
             hang = synchronous["strict_warning"]
         self.confirm_on_terminal(status["resume_warning"], hang)

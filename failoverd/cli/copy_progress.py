@@ -14,9 +14,9 @@ from failoverd.cli.following import (
     status_despite_restart,
 )
 from failoverd.cli.waiting import POLL_S, now_s, polls
-from failoverd.observability.documents import NodeStatus, ProgressStatus, Status
+from failoverd.observability.documents import NodeStatus, Status
 from failoverd.observability.progress import progress_bar
-from failoverd.text import as_sentence, progress_suffix, visible
+from failoverd.text import as_sentence, visible
 
 WAITING = "Waiting for the daemon, which does not respond. The copy continues on the node's host."
 
@@ -86,11 +86,6 @@ def _poll_s(status: Status, node: str) -> float:
     return SLOW_POLL_S if remaining_s is not None and remaining_s > 5 else POLL_S / 2
 
 
-def _without_amounts(detail: str, progress: ProgressStatus) -> str:
-    """Return the activity of a copy from an older daemon, which sends it only with the amounts."""
-    return detail.removesuffix(progress_suffix(progress["done_bytes"], progress["total_bytes"]))
-
-
 class _Display:
     """Prints the progress of a base backup or rewind: one line per phase, and a progress bar.
 
@@ -128,9 +123,8 @@ class _Display:
             if detail and not is_repeated:
                 self._name_phase(detail)
             return
-        self._name_phase(
-            as_sentence(progress.get("activity") or _without_amounts(detail, progress))
-        )
+        if progress["activity"]:
+            self._name_phase(as_sentence(progress["activity"]))
         bar, now = progress_bar(progress), now_s()
         if self._redraws and bar != self._bar and (self._verbose or progress["done_bytes"]):
             click.echo(f"\r{bar.ljust(len(self._bar))}", nl=False)

@@ -65,8 +65,7 @@ def _choose_cluster(obj: Context, nodes: dict[str, list[str]], node: str | None)
 def _from_daemon(obj: Context, node: str | None) -> Differences | None:
     """Ask the daemon to compare the standbys with the primary now, and return the differences.
 
-    Returns None if the local daemon is not running or is too old, so that the caller can probe the
-    nodes itself.
+    Returns None if the local daemon is not running, so that the caller can probe the nodes itself.
     """
     is_remote = isinstance(obj.daemon, Remote)
     try:
@@ -80,8 +79,6 @@ def _from_daemon(obj: Context, node: str | None) -> Differences | None:
         status, document = ask(obj.daemon, "POST", where, timeout_s=CHECK_S)
     except (Unreachable, TimedOut):
         fail("the daemon did not answer in time; try failoverd diff --direct", EXIT_TIMED_OUT)
-    if status == 404 and not is_remote:  # The daemon of an earlier release is still running.
-        return None
     if status != 200:
         fail(f"the daemon did not compare the nodes (HTTP {status}); try failoverd diff --direct")
     return cast("Differences", document)

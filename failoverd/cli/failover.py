@@ -151,8 +151,7 @@ def _say_what_would_be_done(status: Status, to: str | None, *, accepts_loss: boo
     if to is None:
         return
     require_standby(status, to)
-    # An older daemon does not report the candidate.
-    if outlook.get("candidate", to) != to:
+    if outlook["candidate"] != to:
         click.echo(
             f"  {to} is not the best standby to promote. failoverd will check that it is eligible."
         )
@@ -207,7 +206,7 @@ def ack(obj: Context) -> None:
     """Acknowledge the last failover, so that another automatic one is allowed immediately."""
     before = obj.status()
     obj.act("ack", {}, "Accepted: another failover is allowed immediately.")
-    for problem in before.get("verdict", {}).get("problems", ()):
+    for problem in before["verdict"]["problems"]:
         if problem["subject"] == "data_loss":
             click.echo(f"`failoverd status` no longer warns of this loss: {problem['detail']}")
         if problem["subject"] == "archive_gap":

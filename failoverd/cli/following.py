@@ -185,7 +185,7 @@ def result(after: Status, *, has_followed: bool = True) -> str:
 
     While a failover is blocked, the details explain the verdict, so they follow it.
     """
-    verdict, details = verdict_text(after, has_followed=has_followed), after.get("details", ())
+    verdict, details = verdict_text(after, has_followed=has_followed), after["details"]
     return "\n".join([verdict, *details] if after.get("blocked") else [*details, verdict])
 
 
@@ -194,7 +194,7 @@ def verdict_text(status: Status, *, has_followed: bool = False) -> str:
 
     `follow` prints the steps of a blocked failover, so they are not repeated after it.
     """
-    headline = (status.get("headline") or [status["sentence"]])[0]
-    needs_operator = status.get("verdict", {}).get("needs_operator")
+    headline = status["headline"][0]
+    needs_operator = status["verdict"]["needs_operator"]
     needs_steps = needs_operator and not (has_followed and status["blocked"])
     return "\n".join([headline, *(to_do_lines(status) if needs_steps else ())])

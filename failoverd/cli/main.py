@@ -14,7 +14,7 @@ import click
 
 from failoverd import __version__
 from failoverd.cli.change_report import asks_for_report, change_report
-from failoverd.cli.client import TimedOut, Unreachable, remote
+from failoverd.cli.client import TimedOut, TooOld, Unreachable, remote
 from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, EXIT_USAGE, Context, fail
 from failoverd.cli.options import split_global_options, yes_option
 from failoverd.cli.waiting_commits import reload_warning, report_hang_without_daemon
@@ -40,9 +40,6 @@ SECTIONS = {
     ),
 }  # fmt: skip
 """Registers every command, as MODULE.FUNCTION in this package, at its place in the help."""
-
-FORMER_NAMES = {"fenced": "confirm-fenced"}
-"""Former command names. They still work, but are hidden from help, manual and completion."""
 
 ELSEWHERE = {
     "cluster": "list",
@@ -84,9 +81,8 @@ class CommandGroup(click.Group):
             fail(ctx.obj.why_unreachable(error), EXIT_UNREACHABLE)
         except TimedOut as error:
             fail(str(error), EXIT_TIMED_OUT)
-
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        return super().get_command(ctx, FORMER_NAMES.get(cmd_name, cmd_name))
+        except TooOld as error:
+            fail(str(error))
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -210,7 +206,7 @@ def status(obj: Context, *, watch: bool, as_json: bool) -> None:
 
     if not as_json:
         report_hang_without_daemon(obj)
-    statuses = obj.statuses(as_received=as_json)
+    statuses = obj.statuses()
     if as_json:
         click.echo(json.dumps(statuses[0] if len(statuses) == 1 else statuses, indent=1))
     else:

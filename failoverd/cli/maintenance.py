@@ -149,7 +149,7 @@ def _wait_until_it_may_stop(obj: Context, node: str, *, may_hang: bool) -> None:
             for name, pool in status.get("readers", {}).items()
             if pool["wanted"] is not None and node in set(pool["nodes"]) - set(pool["wanted"])
         ]
-        return [*filter(None, window.get("pending", [window["wait"]])), *reads]
+        return [*window["pending"], *reads]
 
     after = verify(obj, missing)
     window = after["nodes"][node]["maintenance"]

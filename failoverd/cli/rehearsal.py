@@ -34,7 +34,7 @@ def rehearse(obj: Context, request: dict[str, Any]) -> Mapping[str, Any]:
 
 
 def _print_warnings(plan: Mapping[str, Any]) -> bool:
-    warnings = plan.get("warnings", ())  # An older daemon reports none.
+    warnings = plan["warnings"]
     for warning in warnings:
         click.echo(f"Warning: {warning}")
     return bool(warnings)

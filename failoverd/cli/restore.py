@@ -28,8 +28,7 @@ VERDICT_S = 30.0
 
 def hold_primary(obj: Context, node: str, purpose: str, reason: str) -> None:
     """Begin or continue a hold, and return once the primary may be stopped."""
-    if "hold" not in (before := obj.status()).get("pending", ()):
-        fail(f"refused: the running daemon is too old for --{purpose}. Restart it first")
+    before = obj.status()
     obj.act("hold", {"node": node, "purpose": purpose, "reason": reason})
     if before["hold"] is not None and before["hold"]["phase"] not in ("starting", "admitting"):
         retract_change()  # The daemon accepts the command again, and ignores it.

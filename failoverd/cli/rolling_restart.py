@@ -26,10 +26,6 @@ if TYPE_CHECKING:
 
 
 HTTP_OK, HTTP_REFUSED = 200, 409
-DAEMON_TOO_OLD = (
-    "refused: the running daemon is too old for this command. To restart it: systemctl restart"
-    " failoverd"
-)
 
 INSPECTION_S = 40.0
 """How long the daemon may take to ask every host what a restart would change."""
@@ -108,8 +104,6 @@ def restart(  # noqa: PLR0913 - one for each option
     plan: RestartPlan = _post(obj, "restart-plan", request)
     if plan["refused"] is not None:
         fail(f"refused: {plan['refused']}")
-    if reboot and not plan.get("reboots"):
-        fail(DAEMON_TOO_OLD)
     _print_steps(obj, request, plan)
     if reboot and current is not None and current["step"] == "finished":
         click.echo(
@@ -166,8 +160,6 @@ def _digest(program: str) -> str:
 def _post(obj: Context, route: str, body: dict[str, Any]) -> Any:
     where = f"/api/v1/clusters/{obj.cluster}/{route}"
     http_status, answer = obj.ask("POST", where, body, timeout_s=INSPECTION_S)
-    if not isinstance(answer, dict):
-        fail(DAEMON_TOO_OLD)
     if http_status not in (HTTP_OK, HTTP_REFUSED):
         fail(f"refused: {answer.get('message') or answer}")
     return answer
@@ -175,7 +167,7 @@ def _post(obj: Context, route: str, body: dict[str, Any]) -> Any:
 
 def _follow_if_same(obj: Context, current: RollingRestartStatus, request: dict[str, Any]) -> None:
     """If an identical rolling restart is already running, show its progress to the end and exit."""
-    if current["request"].items() <= request.items():  # An older daemon has fewer options.
+    if current["request"].items() <= request.items():
         click.echo(f"This rolling restart is already in progress. {current['by']} started it.")
         follow_restart(obj, None)
         sys.exit(0)
@@ -206,7 +198,7 @@ def _print_steps(obj: Context, request: dict[str, Any], plan: RestartPlan) -> No
 
 def _confirmation_text(obj: Context, plan: RestartPlan) -> str:
     nodes = f"{listed(plan['nodes'])} of cluster {obj.cluster}"
-    if not plan.get("reboots"):
+    if not plan["reboots"]:
         return f"About to restart {nodes}."
     is_pair = len(obj.status()["nodes"]) == 2
     risk = "There is no failover while a host" if is_pair else "A host cannot take over while it"

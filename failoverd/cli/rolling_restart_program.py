@@ -63,7 +63,7 @@ class Program:
         if step is RollingStep.REBOOTING:
             self._reboot(node, rolling)
             return
-        if not rolling.get("awaits_client", rolling["awaits_program"]):
+        if not rolling["awaits_client"]:
             return
         try:
             with self._reporting_progress(rolling):

@@ -117,7 +117,7 @@ def failed_checks(readiness: Readiness, node: str) -> str:
         f"{result['sentence']} ({result['check']})"
         for result in readiness["checks"]
         if result["node"] == node
-        and (result["verdict"] == "fail" or result.get("downgraded") or result.get("overdue"))
+        and (result["verdict"] == "fail" or result["downgraded"] or result["overdue"])
     )
 
 

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from failoverd.cli.following import drill_notes
 from failoverd.observability.documents import Readiness, Status
 from failoverd.observability.headline import clock_time
-from failoverd.observability.incident_text import WELL
 from failoverd.observability.node_table import node_columns, node_row
 from failoverd.observability.status_notes import end_to_end_notes, node_notes, read_routing_notes
 from failoverd.observability.step_lines import to_do_lines
@@ -17,13 +16,13 @@ from failoverd.text import shell_word, visible
 def status_screen(status: Status) -> str:
     """Return the output of `failoverd status`: verdict, steps, node table and pending work."""
     leadership = status["leadership"]["sentence"] if "leadership" in status else ""
-    now, forecast = status.get("headline") or (status["sentence"], "")
+    now, forecast = status["headline"]
     columns = node_columns([status])
     nodes = table([columns, *(node_row(*item, columns) for item in status["nodes"].items())])
     lines = [f"{status['cluster']}: {now}", *to_do_lines(status), *filter(None, [forecast])]
-    activity = status.get("activity", "")
-    lines += [activity] if activity not in " ".join([*lines, *status.get("details", ())]) else []
-    lines += [*status.get("details", ()), "", *(f"  {line}" for line in nodes)]
+    activity = status["activity"]
+    lines += [activity] if activity not in " ".join([*lines, *status["details"]]) else []
+    lines += [*status["details"], "", *(f"  {line}" for line in nodes)]
     lines += [
         *_changed_node_lines(status),
         *(f"  {note}" for note in node_notes(status)),
@@ -44,7 +43,7 @@ def status_screen(status: Status) -> str:
 def _dead_man_lines(status: Status, second_line: str) -> list[str]:
     """Return why the dead-man switch is not armed, unless the second line explains that."""
     dead_man = status["dead_man"]
-    if not dead_man or dead_man["armed"] or status.get("next_steps"):
+    if not dead_man or dead_man["armed"] or status["next_steps"]:
         return []  # During an outage, it is too late to arm it.
     if dead_man["arming"]:
         is_forecast = second_line and status["coverage"]["host_loss"]["node"] is None
@@ -58,9 +57,8 @@ def _dead_man_lines(status: Status, second_line: str) -> list[str]:
 def _problem_lines(status: Status) -> list[str]:
     """Return lines with the result of the primary's last probe, and the next retry of a block."""
     lines = []
-    if status["diagnosis"] not in (None, WELL):
-        code = f"{status['diagnosis']} {status['diagnosis_detail']}".strip()  # Of an older daemon.
-        lines += ["", f"Last probe: {status.get('last_probe', code)}"]
+    if last_probe := status.get("last_probe"):
+        lines += ["", f"Last probe: {last_probe}"]
     if blocked := status["blocked"]:
         retry = f"retries in {max(1.0, blocked['retry_in_s']):.0f} s"
         retry = "is retrying now" if blocked["retrying"] else retry
@@ -118,7 +116,7 @@ def _changed_node_lines(status: Status) -> list[str]:
 
     An example of such a change is a new data directory.
     """
-    has_step = {step["node"] for step in status.get("repair_steps", ())}
+    has_step = {step["node"] for step in status["repair_steps"]}
 
     def advice(name: str) -> str:
         command = f"failoverd accept {shell_word(name)}"

@@ -77,7 +77,7 @@ def switchover(  # noqa: PLR0913 - one for each option
         await_host_probes(obj)
     before, old = obj.with_primary()
     if site is not None and site not in {node["site"] for node in before["nodes"].values()}:
-        fail(f"refused: there is no node in site {site!r}")  # An older daemon would ignore it.
+        fail(f"refused: there is no node in site {site!r}")
     if to == old and at is None and _has_settled_primary(before):
         say_unchanged(f"{to} is already the primary")
         require_redirected(before)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 import click
 
 from failoverd.cli.context import EXIT_TIMED_OUT, Context, fail
-from failoverd.cli.following import DAEMON_RETURNS_WITHIN_S, SERVES, StatusReader, verdict_text
+from failoverd.cli.following import DAEMON_RETURNS_WITHIN_S, StatusReader, verdict_text
 from failoverd.cli.waiting import QUIET_S, polls, wait_until
 from failoverd.observability.documents import Status
 
@@ -22,22 +22,7 @@ Missing = Callable[[Status], Sequence[str]]
 
 def pending(command: str) -> Missing:
     """Return a function that reads a command's pending effects from the status."""
-
-    def missing(status: Status) -> Sequence[str]:
-        if "pending" in status:
-            return status["pending"][command]
-        # An older daemon does not list them, but shows the most important ones.
-        if command == "pause" and status["paused_by"] and status["state"] != "paused":
-            return ["a failover is in progress"]
-        if command != "relax":
-            return []
-        if status["synchronous"]["relaxed_by"] is None:
-            is_strict = status["synchronous"]["in_force"] or status["commits_hang"]
-            return [] if is_strict else ["synchronous replication is not in force"]
-        is_released = status["diagnosis"] in SERVES and not status["commits_hang"]
-        return [] if is_released else ["commits are not seen to complete"]
-
-    return missing
+    return lambda status: status["pending"][command]
 
 
 def await_names(obj: Context, status: Status) -> Status:
@@ -116,7 +101,7 @@ def await_checks(obj: Context) -> Status:
     """Return the status once its verdict no longer depends on running checks, or at --timeout."""
 
     def missing(status: Status) -> list[str]:
-        kinds = {problem["kind"] for problem in status.get("verdict", {}).get("problems", ())}
+        kinds = {problem["kind"] for problem in status["verdict"]["problems"]}
         return ["the checks are running"] if kinds == {"starting"} else []
 
     return wait_until(obj.status, missing, obj.timeout_s, announces=True)

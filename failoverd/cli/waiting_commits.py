@@ -57,7 +57,7 @@ def reload_warning(status: Status, configuration: Configuration) -> str:
     cluster, primary = configuration.clusters.get(status["cluster"]), status["primary"]
     if cluster is None or cluster.synchronous != "strict" or primary not in cluster.nodes:
         return ""
-    is_relaxed = "synchronous" in status and status["synchronous"]["relaxed_by"]
+    is_relaxed = status["synchronous"]["relaxed_by"]
     if is_relaxed or status["commits_hang"] or status["diagnosis"] != WELL:
         return ""
     absent = {name for name, node in status["nodes"].items() if not node["sync_state"]}

@@ -17,7 +17,7 @@ from typing import Any
 
 import click
 
-from failoverd.cli.client import TimedOut, Unreachable, ask, ask_as_received
+from failoverd.cli.client import TimedOut, Unreachable, ask
 from failoverd.cli.context import Context
 from failoverd.cli.status import status_screen
 from failoverd.cli.waiting import polls
@@ -79,10 +79,10 @@ def watch(obj: Context, *, as_json: bool) -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def _fetch(obj: Context, *, as_received: bool = False) -> Seen | str:
+def _fetch(obj: Context) -> Seen | str:
     """Return the statuses and recent events, or an error message."""
     try:
-        _, body = (ask_as_received if as_received else ask)(obj.daemon, "GET", "/api/v1/clusters")
+        _, body = ask(obj.daemon, "GET", "/api/v1/clusters")
         _, recent = ask(obj.daemon, "GET", "/api/v1/events", accept="application/json")
     except Unreachable as error:
         return obj.why_unreachable(error)
@@ -97,7 +97,7 @@ def _fetch(obj: Context, *, as_received: bool = False) -> Seen | str:
 
 def _watch_in_pipe(obj: Context, *, as_json: bool) -> None:
     printed: Any = None
-    for seen, _ in polls(lambda: _fetch(obj, as_received=as_json), math.inf, EVERY_S):
+    for seen, _ in polls(lambda: _fetch(obj), math.inf, EVERY_S):
         stable = seen if isinstance(seen, str) else [_at_rest(item) for item in seen[0]]
         if stable != printed:
             printed = stable

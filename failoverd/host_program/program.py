@@ -74,49 +74,11 @@ _PLACEHOLDERS = {
 _NAME = re.compile(r"[a-z][a-z0-9_]*")
 
 
-NEWER_ARGUMENTS = frozenset(
-    {
-        "again",
-        "behind",
-        "certificates",
-        "claim",
-        "consumers",
-        "copy_command",
-        "copy_conninfo",
-        "copy_from",
-        "explain_silence",
-        "explain_stall",
-        "forgotten",
-        "free_space",
-        "in_place",
-        "inherited",
-        "locations",
-        "oldest_wal",
-        "packer",
-        "pages",
-        "peers",
-        "rate",
-        "request",
-        "restarts",
-        "restore",
-        "role",
-        "safeguards",
-        "secret_logins",
-        "shutdown",
-        "stall",
-        "subscriptions",
-        "taken_from",
-        "tools_stamp",
-        "unrelated_managers",
-        "wal_location",
-        "witnesses",
-    }
-)
-"""The arguments that the shell program of release 0.1.0 does not know, and would refuse.
+NEWER_ARGUMENTS = frozenset({"subscriptions"})
+"""The arguments that the installed program of the previous release does not know.
 
-That release may still be installed on a host. These arguments are therefore sent after an empty
-FD_program line, at which it stops reading. Later releases skip unknown arguments after that line,
-so every operation must also work without them.
+They are sent after an empty FD_program line, because that program refuses an unknown argument
+before the line, and skips one after it. Every operation must therefore also work without them.
 """
 
 

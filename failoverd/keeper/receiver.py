@@ -468,6 +468,7 @@ class Keeper:
                 flush_s=store.flush_s or self._report.flush_s,
                 set_aside=tuple(map(str, store.directory.set_aside[-MOST_SET_ASIDE_NAMED:])),
                 shares_disk=store.directory.shares_disk,
+                is_at_max_size=self._report.state is KeeperState.FULL and store.is_at_max_size(),
             )
 
 

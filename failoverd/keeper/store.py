@@ -23,7 +23,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from failoverd import clock
-from failoverd.core.facts.keeper import AT_MAX_SIZE, KEEPER_PREFIX, KeptWal
+from failoverd.core.facts.keeper import KEEPER_PREFIX, KeptWal
 from failoverd.core.facts.values import Lsn, SystemIdentifier, Timeline
 from failoverd.durable_file import exists, sync_path, write_file
 from failoverd.keeper.directory import NEW_SEGMENT, ZEROS, StoreError, WalDirectory
@@ -357,12 +357,16 @@ class Store:
         """Raise StoreFull unless the next byte can be written."""
         if self.layout is None or self.end % self.layout.segment_bytes:
             return
-        segment_bytes = self.layout.segment_bytes
-        if self._unused_bytes() >= segment_bytes or self._drop_oldest():
+        if self._unused_bytes() >= self.layout.segment_bytes or self._drop_oldest():
             return
-        if self.directory.used_bytes() + segment_bytes > self.max_bytes:
-            raise StoreFull(f"{AT_MAX_SIZE} ({size(self.max_bytes)})")
+        if self.is_at_max_size():
+            raise StoreFull(f"it has reached keeper.max_size ({size(self.max_bytes)})")
         raise StoreFull(f"the disk of {self.directory.path} is nearly full")
+
+    def is_at_max_size(self) -> bool:
+        """Return whether another segment would exceed `max_bytes`."""
+        segment_bytes = 0 if self.layout is None else self.layout.segment_bytes
+        return self.directory.used_bytes() + segment_bytes > self.max_bytes
 
     def _drop_oldest(self) -> bool:
         """Release the oldest segment if that is allowed, and return whether there was one."""

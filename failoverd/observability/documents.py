@@ -1,9 +1,8 @@
 """Types of the JSON documents that the daemon serves and the CLI and the status page read.
 
 This module imports nothing from the rest of failoverd, so that the CLI starts quickly. Keys that
-end in `_s` are seconds, and numeric times are Unix times. The CLI may talk to an older daemon, so
-a new key of the status needs a default in cli/older_daemon.py. A key that has no default is
-`NotRequired`, and is read with `get`.
+end in `_s` are seconds, and numeric times are Unix times. The CLI may talk to the daemon of
+the previous release, so a key that this daemon does not send is `NotRequired`.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,13 +21,13 @@ class CheckResult(TypedDict):
     """Whether the check's message is shown as a note to the operator although the check passed."""
     in_verdict: bool
     """Whether this result keeps the cluster's verdict from being "All is well"."""
-    overdue: NotRequired[bool]
+    overdue: bool
     """Whether it does so only because timeouts have left it without a recent result."""
-    timed_out: NotRequired[str]
+    timed_out: str
     """The activity whose timeout is all that this warning reports. Otherwise it is empty."""
-    downgraded: NotRequired[bool]
+    downgraded: bool
     """Whether this is a failure that counts as a warning, since another standby could take over."""
-    hazard: NotRequired[str]
+    hazard: str
     """The verdict's sentence for a warning that degrades it. Otherwise it is empty."""
 
 
@@ -126,12 +125,12 @@ class Takeover(TypedDict):
 
     `outage_min_s` is the corresponding lower bound.
     """
-    outage_observed: NotRequired[bool]
+    outage_observed: bool
     """Whether failoverd watched the whole outage. If not, only the bounds are reliable."""
-    outage_open: NotRequired[bool]
+    outage_open: bool
     """Whether failoverd watched all of `outage_s`, at the end of which commits still hung."""
     lost_bytes: int | None
-    lost_commits: NotRequired[int | None]
+    lost_commits: int | None
     """The transactions that only the old primary has, or None unless all were counted.
 
     With `loss_unverified`, this is a lower bound.
@@ -139,17 +138,17 @@ class Takeover(TypedDict):
     waiting_commits: NotRequired[int]
     """How many of the lost or diverged commits were still waiting, and so never acknowledged."""
     loss_proven: bool
-    loss_unverified: NotRequired[str]
+    loss_unverified: str
     """Which evidence is missing to verify that no more than `lost_bytes` was lost, or ""."""
-    loss_is_minimum: NotRequired[bool]
+    loss_is_minimum: bool
     """Whether the loss is unknown, and `lost_bytes` is only the standby's last known lag."""
     synchronous_only: bool
     """Whether the loss is proven only for commits that waited for a synchronous standby."""
-    bypasses: NotRequired[list[str]]
+    bypasses: list[str]
     """The roles and databases that may have lost commits because of their `synchronous_commit`."""
-    keeper_bytes: NotRequired[int]
+    keeper_bytes: int
     """The WAL that the new primary got from the keeper."""
-    missing_data: NotRequired[str]
+    missing_data: str
     """The parts of tables and indexes that the new primary lacks, or "" if none are known."""
     awaits_names: NotRequired[bool]
     """Whether `not_replicated` lists files whose relations the new primary has yet to name."""
@@ -177,19 +176,19 @@ class IncidentSummary(Takeover):
     outcome: str
     trigger: str
     diagnosis: str
-    switch_fired: NotRequired[bool]
+    switch_fired: bool
     """Whether the diagnosis is `crashed` because the dead-man switch stopped the primary."""
     read_only: NotRequired[bool]
     """Whether the new primary was read-only, and has not been seen to accept writes since."""
-    was_down: NotRequired[bool]
+    was_down: bool
     """Whether the primary's server is known to have been down, whatever the first diagnosis."""
-    lacks_data_directory: NotRequired[bool]
+    lacks_data_directory: bool
     """Whether the primary was replaced because its data directory was gone."""
-    host_shutdown: NotRequired[bool]
+    host_shutdown: bool
     """Whether the shutdown of the primary's host caused this incident."""
-    abandoned_hold: NotRequired[bool]
+    abandoned_hold: bool
     """Whether an operator gave up a restore or an upgrade, and returned to a standby's data."""
-    announced_restore: NotRequired[bool]
+    announced_restore: bool
     """Whether the outcome `promoted_by_hand` is a restore that an operator had announced."""
     promoted_node: NotRequired[str | None]
     """The node that someone else had promoted when the incident ended."""
@@ -225,7 +224,7 @@ class BlockedStatus(TypedDict):
     why: str
     advice: str
     command: str
-    command_effect: NotRequired[str]
+    command_effect: str
     retrying: bool
     """Whether failoverd is currently retrying the step at which the failover was blocked."""
     retry_in_s: float
@@ -288,9 +287,9 @@ class RollingRestartStatus(TypedDict):
     """What the rolling restart is currently waiting for, or "" if there is nothing to report."""
     awaits_program: bool
     """Whether the daemon is waiting for the result of `--run` on the current node."""
-    awaits_client: NotRequired[bool]
+    awaits_client: bool
     """Whether it is waiting for `failoverd restart` to carry out the current step, of any kind."""
-    boot_id: NotRequired[str]
+    boot_id: str
     """The boot of the current node's host that `--reboot` ends, or ""."""
     command: str
     """The command line with which an operator can resume the rolling restart if it has stopped."""
@@ -307,7 +306,7 @@ class RestartPlan(TypedDict):
     """The nodes that are skipped because an earlier, interrupted run has already restarted them."""
     primary_by: str | None
     """How the primary is restarted: `switchover`, `in_place`, or None if it is not restarted."""
-    reboots: NotRequired[bool]
+    reboots: bool
 
 
 class Outlook(TypedDict):
@@ -316,7 +315,7 @@ class Outlook(TypedDict):
     would: str
     why: str
     obstacles: Sequence[str]
-    rules: NotRequired[list[str]]
+    rules: list[str]
     """A code for each obstacle that comes from a rule, such as `cooldown`, `mode` or `paused`."""
     candidate: str | None
     expected: str
@@ -363,7 +362,7 @@ class SynchronousStatus(TypedDict):
     why_commits_wait: str
     command: str
     """While commits wait, the command that allows asynchronous commits."""
-    command_by_hand: str
+    command_by_hand: NotRequired[str]
     """The command that allows asynchronous commits while the daemon is paused or stopped."""
     strict_warning: str
     """That commits will begin to wait once `strict` is enforced again. Empty if they will not."""
@@ -384,7 +383,7 @@ class KeeperStatus(TypedDict):
     fix: str
     start: str | None
     end: str | None
-    outlives_daemon: NotRequired[bool]
+    outlives_daemon: bool
     lag_bytes: NotRequired[int | None]
     """The primary's WAL that the keeper has not flushed, or None if that is unknown."""
     exclusive_bytes: int
@@ -430,14 +429,14 @@ class MaintenanceStatus(TypedDict):
     wait: str
     """Why the node must not be stopped yet; empty if it may be."""
     commits_would_hang: bool
-    pending: NotRequired[list[str]]
+    pending: list[str]
     """The effects of the maintenance that no probe has shown yet."""
 
 
 class ProgressStatus(TypedDict):
     phase: str
     """How the data directory is being filled: `copying`, `restoring` or `rewinding`."""
-    activity: NotRequired[str]
+    activity: str
     """The node's `job_detail` without the amounts, or "" until the next poll after a restart."""
     done_bytes: int
     total_bytes: int
@@ -533,7 +532,7 @@ class NodeStatus(TypedDict):
     """
     awaits_upgrade: bool
     """Whether `setup` has yet to finish a major upgrade on this node."""
-    fence_confirmed: NotRequired[bool]
+    fence_confirmed: bool
     """Whether an operator ran `confirm-fenced` for this node, which failoverd has yet to stop."""
     last_error: str
     """If the server is down, the last fatal error in its log, with its detail and hint."""
@@ -716,7 +715,7 @@ class Status(TypedDict):
     resume_warning: str
     """Why ending the pause may start a failover. Empty if it would not."""
     paused_until: float | None
-    pending: NotRequired[Mapping[str, list[str]]]
+    pending: Mapping[str, list[str]]
     """For `pause`, `resume`, `relax`, `hold` and `adopt`, the effects that no probe has shown."""
     hold: HoldStatus | None
     restore: RestoreStatus
@@ -724,12 +723,12 @@ class Status(TypedDict):
     blocked: BlockedStatus | None
     obstacle: str
     offered_commands: list[OfferedCommand]
-    next_steps: NotRequired[list[NextStepStatus]]
-    repair_steps: NotRequired[list[NextStepStatus]]
+    next_steps: list[NextStepStatus]
+    repair_steps: list[NextStepStatus]
     """The steps back to a protected cluster. There are none while there are `next_steps`."""
     encryption_command: NotRequired[str]
     """The command that makes failoverd's connections encrypted and verified, until it has run."""
-    activity: NotRequired[str]
+    activity: str
     """What failoverd is doing or waiting for, if the verdict is not `well`."""
     incident: ActiveIncident | None
     split_brain: int | None
@@ -743,7 +742,7 @@ class Status(TypedDict):
     coverage: dict[str, FaultCoverage]
     """How failoverd would respond now to a `crash` of the primary and to its `host_loss`."""
     dead_man: DeadManStatus | None
-    synchronous: NotRequired[SynchronousStatus]
+    synchronous: SynchronousStatus
     keeper: KeeperStatus | None
     nodes: dict[str, NodeStatus]
     targets: dict[str, TargetStatus]

@@ -32,11 +32,11 @@ def headline(
         has_room = len(" ".join([*first, sentence]).split()) <= FIRST_LINE_WORDS
         # Nothing may distract from the obstacle.
         fits = has_room and not (left_over or status.get("obstacle") or sentence == hang)
-        fits = fits or (has_room and sentence in pauses and bool(status.get("hold")))
+        fits = fits or (has_room and sentence in pauses and bool(status["hold"]))
         if fits or sentence not in pauses:  # The details already describe a pause.
             (first if fits else left_over).append(sentence)
     details = dict.fromkeys(line for p in verdict["problems"] for line in p["detail"].split("\n"))
-    is_down_again = bool(status.get("write_outage")) and status["diagnosis"] != WELL
+    is_down_again = bool(status["write_outage"]) and status["diagnosis"] != WELL
     is_misleading = is_down_again or has_open_incident(status)
     last = "" if is_misleading else _last_failover(status, now, is_balanced=is_balanced)
     # A problem is named before the advice about it.
@@ -65,7 +65,7 @@ def verdict_sentences(status: Status) -> list[str]:
 
 def outage_line(status: Status) -> str:
     """Say for how long writes have been down, or return "" if they are not."""
-    outage = status.get("write_outage")
+    outage = status["write_outage"]
     # A hold has held the applications back for longer than the primary has been down.
     return outage["sentence"] if outage and outage["excused_by"] != "hold" else ""
 
@@ -108,12 +108,12 @@ def clock_time(at: float) -> str:
 
 
 def _forecast(status: Status) -> str:
-    if status["incident"] or status["blocked"] or status.get("hold"):
+    if status["incident"] or status["blocked"] or status["hold"]:
         return ""  # The primary has already failed, or an operator must act first.
     outlook = status["outlook"]
     if outlook["expected"]:
         return str(outlook["expected"])
-    if status.get("next_steps"):
+    if status["next_steps"]:
         return ""  # The present outage matters more than a fault that has not happened.
     primary = status["primary"] or "the primary"
     if _is_pause_the_obstacle(status):  # The first line and the details describe the pause.
@@ -127,7 +127,7 @@ def _forecast(status: Status) -> str:
 
 def _loss_forecast(status: Status) -> str:
     """Say whether a failover can lose commits, or return "" if neither is certain."""
-    synchronous = status.get("synchronous")
+    synchronous = status["synchronous"]
     if synchronous is None or len(status["nodes"]) < 2:
         return ""
     if not synchronous["in_force"]:
@@ -149,12 +149,12 @@ def _relies_on_doubtful_keeper(status: Status) -> bool:
     keeper, readiness = status["keeper"], status.get("readiness")
     if not keeper or keeper["stopped"] or not readiness:
         return False
-    return any(check["check"] == "keeper" and check.get("hazard") for check in readiness["checks"])
+    return any(check["check"] == "keeper" and check["hazard"] for check in readiness["checks"])
 
 
 def _is_pause_the_obstacle(status: Status) -> bool:
     outlook = status["outlook"]
-    if outlook.get("rules", [])[:1] != ["paused"]:
+    if outlook["rules"][:1] != ["paused"]:
         return False
     return all(fault["why"] == outlook["obstacles"][0] for fault in status["coverage"].values())
 

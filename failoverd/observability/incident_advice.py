@@ -110,7 +110,7 @@ def _step_after_recovery(head: IncidentSummary, primary: str) -> str:
         return "failoverd took no action, because `default_transaction_read_only` was on."
     if head["diagnosis"] == "sync_blocked":
         return "Find out why too few standbys or keepers acknowledged commits (docs/keeper.md)."
-    if head.get("was_down"):
+    if head["was_down"]:
         return (
             f"Look for the cause in the server log of {primary}. If that host was cut off, its"
             " dead-man switch may have stopped the server (docs/dead-man.md)."

@@ -187,7 +187,7 @@ def title(cluster: str, number: Number, records: TimedEntries) -> str:
     head = summary(cluster, number, records)
     if outage_without_failover(head):
         return f"Outage {number} of cluster {cluster}"
-    if head.get("announced_restore"):
+    if head["announced_restore"]:
         return f"Restore {number} of cluster {cluster}"
     if head["outcome"] in _TITLES:
         return f"{_TITLES[head['outcome']]} {number} of cluster {cluster}"
@@ -249,9 +249,9 @@ def _figures(head: IncidentSummary, records: TimedEntries) -> Iterator[str]:
     if outage := outage_text(head):
         if head.get("read_only"):
             outage += " (the new primary was then still read-only)"
-        elif head.get("outage_open"):
+        elif head["outage_open"]:
             outage += " (commits then still waited for a synchronous standby)"
-        elif not head.get("outage_observed"):
+        elif not head["outage_observed"]:
             outage += " (failoverd did not see all of it)"
         elif was_noticed:
             outage += " (from the fault itself until failoverd confirmed the recovery)"

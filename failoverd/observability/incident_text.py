@@ -14,7 +14,7 @@ def duration_clause(incident: IncidentSummary) -> str:
         return ""
     if incident.get("read_only"):
         return " as a read-only primary"
-    if incident.get("outage_open"):
+    if incident["outage_open"]:
         return f" after {_seconds(incident['outage_s'])} (commits then hung)"
     if incident["trigger"] == "switchover" and incident.get("outage_max_s", 0.0) is None:
         return ""  # Some clients have not been redirected yet.
@@ -24,16 +24,16 @@ def duration_clause(incident: IncidentSummary) -> str:
 def account(incident: IncidentSummary) -> str:
     """Describe a successful failover: its cause, the new primary, the outage and the loss."""
     took_over = f"{incident['new_primary']} took over"
-    if kept_bytes := incident.get("keeper_bytes"):
+    if kept_bytes := incident["keeper_bytes"]:
         took_over += f" with {size(kept_bytes)} of WAL from the keeper"
     took_over += duration_clause(incident)
     lost = _loss_clause(incident)
-    if lacking := incident.get("not_replicated") or incident.get("missing_data"):
+    if lacking := incident["not_replicated"] or incident["missing_data"]:
         has_all_wal = incident["lost_bytes"] == 0 and incident["loss_proven"]
         lost = f"but it lacks {lacking}" if has_all_wal else f"but it lacks {lacking}, {lost}"
-    if bypasses := incident.get("bypasses"):
+    if bypasses := incident["bypasses"]:
         lost += f". Commits of {listed(bypasses)} may be lost"
-    if incident["trigger"] == "switchover" and not incident.get("host_shutdown"):
+    if incident["trigger"] == "switchover" and not incident["host_shutdown"]:
         return f"{took_over}, {lost}."
     return f"{cause(incident)}, {took_over}, {lost}."
 
@@ -54,15 +54,15 @@ def outage_text(incident: IncidentSummary) -> str:
     outage = incident["outage_s"]
     if outage is None:
         return ""
-    if incident.get("outage_observed"):
+    if incident["outage_observed"]:
         # A healthy primary commits until the request to stop takes effect, which nobody sees.
         # The outage of a silent one is counted from its last good probe, which is a bound too.
         if incident["trigger"] == "switchover" or outage == incident.get("outage_max_s"):
             return f"at most {_seconds(incident.get('outage_max_s') or outage)}"
         return _seconds(outage)
-    if incident.get("outage_open"):
+    if incident["outage_open"]:
         return f"over {_seconds(outage)}"
-    least, most = incident.get("outage_min_s"), incident.get("outage_max_s", outage)
+    least, most = incident["outage_min_s"], incident.get("outage_max_s", outage)
     least = outage if least is None else least
     if most is None:
         return f"at least {_seconds(least)}"
@@ -79,7 +79,7 @@ def _seconds(seconds: float) -> str:
 
 def _restore_text(incident: IncidentSummary) -> str:
     # Without an announcement, a second promotion looks the same.
-    doubt = "" if incident.get("announced_restore") else ", or promoted again by hand"
+    doubt = "" if incident["announced_restore"] else ", or promoted again by hand"
     return "{old} was restored" + doubt
 
 
@@ -102,28 +102,28 @@ def what_happened(incident: IncidentSummary) -> str:
         return f"{capital(_fallback_text(incident))}. {incident['statement']}"
     if incident["new_primary"]:
         begins_with_node = incident["trigger"] == "switchover" or incident["diagnosis"] != WELL
-        begins_with_node = begins_with_node and not incident.get("abandoned_hold")
+        begins_with_node = begins_with_node and not incident["abandoned_hold"]
         return account(incident) if begins_with_node else capital(account(incident))
     if incident["outcome"] != "under_way" or incident.get("blocked"):
         return incident["statement"]
-    if incident["trigger"] == "switchover" and not incident.get("host_shutdown"):
+    if incident["trigger"] == "switchover" and not incident["host_shutdown"]:
         return f"The switchover from {incident['old_primary'] or 'the primary'} has not finished."
     return f"No new primary has been confirmed since {cause(incident)}."
 
 
 def cause(incident: IncidentSummary) -> str:
     primary = incident["old_primary"] or "the old primary"
-    if incident.get("host_shutdown"):
+    if incident["host_shutdown"]:
         return f"{primary}'s host was shut down"
-    if incident.get("abandoned_hold"):
+    if incident["abandoned_hold"]:
         return f"an operator abandoned the restore or upgrade of {primary}"
     if incident["diagnosis"] == WELL:
         return f"an operator asked to replace {primary}"
     return what_happened_to(
         primary,
         incident["diagnosis"],
-        switch_fired=incident.get("switch_fired", False),
-        lacks_data=incident.get("lacks_data_directory", False),
+        switch_fired=incident["switch_fired"],
+        lacks_data=incident["lacks_data_directory"],
     )
 
 
@@ -157,13 +157,13 @@ def _loss_clause(incident: IncidentSummary) -> str:
         return "and the data loss is not known yet"
     if incident.get("synchronous_only"):
         return "and no synchronous commit was lost"
-    if commits := incident.get("lost_commits"):
-        at_least = "at least " if incident.get("loss_unverified") else ""
+    if commits := incident["lost_commits"]:
+        at_least = "at least " if incident["loss_unverified"] else ""
         return f"and {at_least}{_commits(commits)} {'was' if commits == 1 else 'were'} lost"
-    if incident.get("loss_unverified") and not lost:
+    if incident["loss_unverified"] and not lost:
         return "and no commit is known to be lost, but that is not verified"
-    is_unverified = incident.get("loss_unverified") and not incident.get("bypasses")
-    if is_unverified or (lost and incident.get("loss_is_minimum")):
+    is_unverified = incident["loss_unverified"] and not incident["bypasses"]
+    if is_unverified or (lost and incident["loss_is_minimum"]):
         return f"and at least {size(lost)} of WAL were lost"
     if proven:
         return f"and {size(lost)} of WAL were lost" if lost else "and no data was lost"
@@ -197,11 +197,7 @@ def outage_without_failover(incident: IncidentSummary) -> str:
     primary, is_busy = incident["old_primary"] or "the primary", incident["diagnosis"] == "busy"
     if incident["diagnosis"] == "sync_blocked":
         return f"commits on {primary} waited for synchronous replication"
-    # An older daemon reports only the first diagnosis.
-    was_down = incident.get(
-        "was_down", incident["diagnosis"] in ("crashed", "stopped", "recovering")
-    )
-    if was_down or incident.get("outage_min_s"):
+    if incident["was_down"] or incident["outage_min_s"]:
         return f"writes were down on {primary}"
     if incident["diagnosis"] == "read_only":
         return f"{primary} was set to read-only"
@@ -230,7 +226,7 @@ def history_row(incident: IncidentSummary) -> tuple[str, ...]:
         old=old, cause=cause(incident), nodes=listed(incident.get("restarted", ()))
     )
     if incident["trigger"] == "switchover" and incident["outcome"] != "promoted_by_hand":
-        kind = f"{cause(incident)}, switchover" if incident.get("host_shutdown") else "switchover"
+        kind = f"{cause(incident)}, switchover" if incident["host_shutdown"] else "switchover"
         happened = kind if new else f"{kind}: {happened}"
     return (
         incident["suspected"][:19].replace("T", " "),
@@ -248,11 +244,11 @@ def lost_text(incident: IncidentSummary) -> str:
     if incident["outcome"] == "split_brain":
         return _diverged_text(incident)
     lost = _lost_wal_text(incident)
-    if not incident.get("not_replicated"):
+    if not incident["not_replicated"]:
         return lost
     is_exact = incident["loss_proven"] and not incident.get("synchronous_only")
     has_all_wal = is_exact and not incident["lost_bytes"]
-    if missing := incident.get("missing_data"):
+    if missing := incident["missing_data"]:
         missing += "" if missing == incident["not_replicated"] else " and unreplicated data"
         return missing if has_all_wal else f"{missing}; of the WAL: {lost}"
     return "unreplicated data only" if has_all_wal else f"unreplicated data; of the WAL: {lost}"
@@ -262,29 +258,26 @@ def _lost_wal_text(incident: IncidentSummary) -> str:
     lost, proven = incident["lost_bytes"], incident["loss_proven"]
     if incident["new_primary"] is None:
         return ""
-    if lost is None and not incident.get("lost_commits"):
+    if lost is None and not incident["lost_commits"]:
         return "unknown" if incident["outcome"] == "promoted_by_hand" else "not known yet"
     amount = size(lost or 0)
-    figure = f"at least {amount}" if incident.get("loss_is_minimum") else f"{amount} (estimate)"
+    figure = f"at least {amount}" if incident["loss_is_minimum"] else f"{amount} (estimate)"
     if incident.get("synchronous_only"):
         if proven:
             return "nothing, unless synchronous_commit was off"
         # Some role or database skips the wait, so acknowledged commits may be missing.
         return f"{figure if lost else 'unknown'}, but no synchronous commit"
-    if commits := incident.get("lost_commits"):
-        return _count_text(incident, commits, is_exact=not incident.get("loss_unverified"))
+    if commits := incident["lost_commits"]:
+        return _count_text(incident, commits, is_exact=not incident["loss_unverified"])
     if proven:
         return size(lost) if lost else "nothing"
-    unknown = "none known" if incident.get("loss_unverified") else "unknown"
+    unknown = "none known" if incident["loss_unverified"] else "unknown"
     return figure if lost else unknown
 
 
 def _diverged_text(incident: IncidentSummary) -> str:
-    """Format the number of commits that exist only on former primaries after a split brain.
-
-    The result is "unknown" if an older daemon does not report it.
-    """
-    commits, exact = incident.get("diverged_commits"), incident.get("diverged_commits_exact")
+    """Format the number of commits that exist only on former primaries after a split brain."""
+    commits, exact = incident["diverged_commits"], incident["diverged_commits_exact"]
     if not commits:
         return "nothing" if exact else "unknown"
     return _count_text(incident, commits, is_exact=bool(exact))

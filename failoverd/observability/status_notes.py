@@ -41,7 +41,7 @@ def pause_warning(status: Status) -> str:
 
     A paused daemon leaves `synchronous_standby_names` alone, and operators often stop it next.
     """
-    if "synchronous" not in status or status["primary"] is None:
+    if status["primary"] is None:
         return ""
     synchronous = status["synchronous"]
     is_strict = synchronous["mode"] == "strict" and synchronous["relaxed_by"] is None
@@ -49,7 +49,7 @@ def pause_warning(status: Status) -> str:
         return ""
     if status["keeper"] is None:
         warning = "During the pause, commits wait if too few synchronous standbys are streaming."
-    elif status["keeper"].get("outlives_daemon"):
+    elif status["keeper"]["outlives_daemon"]:
         if status["keeper"]["state"] == "streaming":
             return ""
         warning = "The keeper is not streaming, so commits wait unless a standby streams."
@@ -60,7 +60,7 @@ def pause_warning(status: Status) -> str:
             "No synchronous standby is seen streaming. If you stop failoverd, the keeper stops too,"
             " and commits wait."
         )
-    command = synchronous["command_by_hand"] or clear_setting_command(status["primary"], None)
+    command = synchronous.get("command_by_hand") or clear_setting_command(status["primary"], None)
     return f"{warning}\nTo allow asynchronous commits, which a failover can lose: {command}"
 
 
@@ -91,12 +91,11 @@ def node_notes(status: Status) -> Iterator[str]:
     yield from filter(
         None, [keeper_line(status), _conversion_note(status), _encryption_note(status)]
     )
-    if "synchronous" in status:
-        yield from filter(None, [status["synchronous"].get("wait_warning")])
+    yield from filter(None, [status["synchronous"].get("wait_warning")])
     rolling = status.get("rolling_restart")
     if rolling is not None and rolling["step"] == "stopped":
         yield f"To resume the rolling restart: {rolling['command']}"
-        if not status.get("repair_steps"):
+        if not status["repair_steps"]:
             yield "To abandon it: failoverd restart --cancel"
     elif rolling is not None and rolling["detail"]:
         yield f"The rolling restart is waiting, because {rolling['detail']}"
@@ -104,8 +103,8 @@ def node_notes(status: Status) -> Iterator[str]:
 
 def _conversion_note(status: Status) -> str:
     """Name the step to the default replication, unless another step is more urgent."""
-    command = status["synchronous"].get("conversion_command") if "synchronous" in status else ""
-    if not command or status.get("next_steps") or has_open_incident(status):
+    command = status["synchronous"].get("conversion_command")
+    if not command or status["next_steps"] or has_open_incident(status):
         return ""
     if status["synchronous"]["in_force"]:
         return "failoverd leaves synchronous_standby_names to you, until you write `synchronous`."
@@ -114,7 +113,7 @@ def _conversion_note(status: Status) -> str:
 
 def _encryption_note(status: Status) -> str:
     command = status.get("encryption_command")
-    if not command or status.get("next_steps") or has_open_incident(status):
+    if not command or status["next_steps"] or has_open_incident(status):
         return ""
     return f"To encrypt and verify failoverd's connections: {command}"
 
@@ -130,7 +129,7 @@ _RESTART_NOTES = {
 
 def _has_command_for(status: Status, node: str) -> bool:
     """Return whether a step has a command for the node, so that no note may offer another."""
-    if any(step["node"] == node for step in status.get("repair_steps", ())):
+    if any(step["node"] == node for step in status["repair_steps"]):
         return True
     return any(step["node"] == node and step["command"] for step in all_steps(status))
 

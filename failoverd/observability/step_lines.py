@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.observability.documents import NextStepStatus, Status
@@ -66,8 +66,8 @@ def step_lines(steps: Sequence[NextStepStatus]) -> list[str]:
 
 def steps_heading(status: Status) -> str:
     """Return what must precede the steps so that they are not taken as due, or ""."""
-    outage = status.get("write_outage")
-    excuse = outage["excused_by"] if outage is not None and status.get("next_steps") else None
+    outage = status["write_outage"]
+    excuse = outage["excused_by"] if outage is not None and status["next_steps"] else None
     if not excuse:
         return ""
     command = _ANNOUNCED_WITH.get(excuse)
@@ -77,29 +77,9 @@ def steps_heading(status: Status) -> str:
 
 def all_steps(status: Status) -> list[NextStepStatus]:
     """Return the steps that bring the writes back, or else those back to a protected cluster."""
-    return status.get("next_steps") or status.get("repair_steps", [])
+    return status["next_steps"] or status["repair_steps"]
 
 
 def to_do_lines(status: Status) -> list[str]:
     """Return the lines that tell the operator what to do, if anything."""
-    steps = all_steps(status)
-    if "next_steps" not in status:
-        steps = list(map(step_document, _steps_of_older_daemon(status)))
-    return list(filter(None, [steps_heading(status), *step_lines(steps)]))
-
-
-def _steps_of_older_daemon(status: Status) -> Iterator[NextStep]:
-    """Yield steps for the document of a daemon that mixes its advice and commands into text."""
-    if blocked := status["blocked"]:
-        advice, command = blocked["advice"], blocked.get("command") or ""
-        if advice:
-            effect = blocked.get("command_effect") if advice.endswith(command) else ""
-            yield NextStep(Action.COMMAND, advice, risk=f"This {effect}." if effect else "")
-        if command not in advice:
-            yield NextStep(Action.COMMAND, "Let the failover continue.", command=command)
-    elif "synchronous" in status and not status.get("hold"):
-        command = status["synchronous"]["command"]
-        is_shown = command in (status.get("headline") or [""])[0]
-        if not is_shown and not status["restore"]["other_history"]:
-            risk = "A failover can then lose commits."
-            yield NextStep(Action.COMMAND, "Allow asynchronous commits.", None, command, risk=risk)
+    return list(filter(None, [steps_heading(status), *step_lines(all_steps(status))]))

@@ -1,4 +1,4 @@
-"""Compatibility with the first release, for everything that is stored or visible from outside.
+"""Compatibility of stored data with every release, and of the interfaces with the previous one.
 
 Code may be moved and renamed freely. These tests fail when that changes a name that operators,
 programs or other versions of the daemon rely on.
@@ -7,10 +7,10 @@ programs or other versions of the daemon rely on.
   `failoverd/journal/stored_names.py` gives the stored names of renamed ones.
 - `later_classes.json`: the original fields of later classes. Add a class when it is released.
 - `journal.sql.gz`, `etcd.json`: data written by a daemon of the first release.
-- `outputs.json`: metrics, keys of the HTTP documents, commands, log fields, variables for
-  operators' programs, and the host program's protocol. It has names and codes, never sentences.
+- `outputs.json`: the previous release's metrics, keys of the HTTP documents, commands, log fields,
+  variables for operators' programs, and host program protocol. It has no sentences.
 
-Additions are allowed and removals are not, so these files are never regenerated.
+Additions are allowed and removals are not, so only a release records `outputs.json` again.
 """
 
 from __future__ import annotations
@@ -48,10 +48,10 @@ def journal(old_journal, tmp_path_factory):
 @pytest.fixture(scope="session")
 def still_there():
     """Return a function that asserts that `current` has everything recorded under `name`."""
-    first_release = json.loads((HERE / "outputs.json").read_text())
+    recorded = json.loads((HERE / "outputs.json").read_text())
 
     def check(name, current):
-        assert list(_missing(first_release[name], json.loads(json.dumps(current)), name)) == []
+        assert list(_missing(recorded[name], json.loads(json.dumps(current)), name)) == []
 
     return check
 

@@ -1,4 +1,4 @@
-"""Every externally visible name and code of the first release still exists."""
+"""Every externally visible name and code of the previous release still exists."""
 
 from __future__ import annotations
 
@@ -8,17 +8,13 @@ import re
 from dataclasses import replace
 from pathlib import Path
 
-import click
 from click.testing import CliRunner
-from hypothesis import example, given, settings
-from hypothesis import strategies as st
 from prometheus_client.parser import text_string_to_metric_families
 
 from failoverd.api.commands import control_application
 from failoverd.api.events import EventStream
-from failoverd.cli.main import FORMER_NAMES, cli
+from failoverd.cli.main import cli
 from failoverd.config.load import schema
-from failoverd.config.values import NODE_NAME
 from failoverd.core.facts.values import Epoch, TargetName
 from failoverd.core.leadership import LeadershipStatus
 from failoverd.core.policy import TargetPolicy
@@ -49,8 +45,6 @@ from tests.support.redirect_command import own
 from tests.support.scripted_failover import PG2, POLICY, failover
 from tests.support.status_source import Source
 from tests.support.waiting import until
-
-FIRST_RELEASE_NAME = "[a-z0-9][a-z0-9_-]{0,62}"
 
 
 def paths(document, where=""):
@@ -183,16 +177,7 @@ def test_configuration_schema_is_compatible(still_there):
         prose = {"description", "title"}
         return {k: bare(v) for k, v in part.items() if k not in prose or isinstance(v, dict)}
 
-    # Node names allow more characters than in the first release; the next test covers that.
-    text = json.dumps(bare(schema())).replace(NODE_NAME, FIRST_RELEASE_NAME)
-    current = json.loads(text)
-    # The first release required two nodes. Accepting one as well is compatible.
-    nodes = current["$defs"]["Cluster"]["properties"]["nodes"]
-    nodes["minProperties"] = max(2, nodes["minProperties"])
-    # `limits.rejoin` accepts the same values, but no longer applies unless it is written.
-    limits = current["$defs"]["Limits"]["properties"]
-    limits["rejoin"] = {**limits["rejoin"]["anyOf"][0], "default": "720min"}
-    current["$defs"]["Cluster"]["properties"]["limits"]["default"]["rejoin"] = "720min"
+    current = bare(schema())
     # An existing cluster keeps its replication: tests/unit/daemon/test_cluster_setup.py.
     current["$defs"]["Cluster"]["properties"]["synchronous"]["default"] = "unmanaged"
     # The changelog lists these changed defaults, each with the line that restores the earlier one.
@@ -211,13 +196,6 @@ def test_configuration_schema_is_compatible(still_there):
     still_there("configuration", current)
 
 
-@settings(derandomize=True, deadline=None)
-@given(st.from_regex(FIRST_RELEASE_NAME, fullmatch=True))
-@example("0" + "a_-" * 20 + "z9")
-def test_node_names_of_first_release_are_still_valid(name):
-    assert re.fullmatch(NODE_NAME, name)
-
-
 def test_commands_and_options_are_compatible(still_there):
 
     def typed(command):
@@ -233,11 +211,8 @@ def test_commands_and_options_are_compatible(still_there):
             for item in params
         }
 
-    context = click.Context(cli)
-    names = [*cli.commands, *FORMER_NAMES]
-    still_there(
-        "commands", {"": typed(cli), **{n: typed(cli.get_command(context, n)) for n in names}}
-    )
+    commands = {name: typed(command) for name, command in cli.commands.items()}
+    still_there("commands", {"": typed(cli), **commands})
 
 
 def test_exit_statuses_are_compatible(still_there, tmp_path):
@@ -246,7 +221,7 @@ def test_exit_statuses_are_compatible(still_there, tmp_path):
     nobody = str(tmp_path / "nobody.sock")
     typed = {
         "done": ["--help"],
-        "refused": ["--socket", nobody, "fenced", "pg1", "--reason", "because"],
+        "refused": ["--socket", nobody, "confirm-fenced", "pg1", "--reason", "because"],
         "usage": ["no-such-command"],
         "unreachable": ["--socket", nobody, "status"],
         "configuration": ["-c", str(wrong), "check"],
@@ -312,26 +287,20 @@ def reply_keys(text):
         yield from re.findall(r'([a-z_]+) "[^"]*"', pairs)
 
 
-NEVER_READ = ("beat_age", "ended")
-"""Keys that the first release's dead-man switch reported, and that no daemon has ever read."""
-
-
 def test_host_program_protocol_is_compatible(still_there):
     """Hosts may have the program of another version installed."""
     text = source()
     current = {
         "verbs": sorted(verbs()),
         "arguments": sorted(names()),
-        "answer": sorted({*reply_keys(text), *NEVER_READ}),
+        "answer": sorted(set(reply_keys(text))),
         "files": sorted(set(re.findall(r"\bfailoverd\.(?:guard|received)\b", text))),
         "exit statuses": dict(re.findall(r"^EXIT_([A-Z_]+)=(\d+)$", text, re.MULTILINE)),
     }
     still_there("host program", current)
 
 
-def test_arguments_added_since_first_release_are_listed_as_newer():
-    """An installed program of the first release rejects any call with an unknown argument."""
+def test_arguments_added_since_the_previous_release_are_listed_as_newer():
+    """An installed program rejects an unknown argument, unless it comes after the known ones."""
     outputs = json.loads(Path(__file__).with_name("outputs.json").read_text())
-    first = outputs["host program"]["arguments"]
-    of_a_verb_of_its_own = {"segments"}
-    assert names() - set(first) - of_a_verb_of_its_own == NEWER_ARGUMENTS
+    assert names() - set(outputs["host program"]["arguments"]) == NEWER_ARGUMENTS

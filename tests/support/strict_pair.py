@@ -30,7 +30,12 @@ def keeper(state=KeeperState.STREAMING, end=HERE, **more) -> KeeperReport:
     )
 
 
-FULL = keeper(KeeperState.FULL, detail="it has reached keeper.max_size (32 MB)", room_bytes=0)
+FULL = keeper(
+    KeeperState.FULL,
+    detail="it has reached keeper.max_size (32 MB)",
+    room_bytes=0,
+    is_at_max_size=True,
+)
 
 
 @dataclass

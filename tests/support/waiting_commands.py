@@ -23,12 +23,13 @@ from failoverd.observability.status_document import status_document
 from tests.support.builders import watching
 
 ENDINGS = ("success", "timeout", "lost daemon", "restarted daemon")
-OLDER = "success with a daemon of the first release"
 LOST_AT_S, BACK_AT_S, DONE_AT_S = 1.0, 2.0, 4.0
 OVERSLEEP_S = 1e-6
 """Keeps the virtual clock off the exact limits, where rounding would decide, as a real one is."""
 
-FIRST_RELEASE = json.loads((Path(__file__).parents[1] / "compatibility/outputs.json").read_text())
+PREVIOUS_RELEASE = json.loads(
+    (Path(__file__).parents[1] / "compatibility/outputs.json").read_text()
+)
 
 
 @dataclass(frozen=True)
@@ -44,7 +45,6 @@ class Wait:
     before: dict | None = field(default_factory=dict)
     """The status until the daemon accepts the command, or None if the wait comes before that."""
     is_refused_meanwhile: bool = False
-    in_first_release: bool = False
     part: Callable[[Context], object] | None = None
     """What to run instead of the whole command, if that needs real hosts."""
 
@@ -76,16 +76,16 @@ def healthy_status(**changes):
     return _merged(_merged(status, fixed), changes)
 
 
-def as_first_release(document, where=""):
-    """Return a status without the fields that were added after the first release."""
+def as_previous_release(document, where=""):
+    """Return a status without the fields that were added after the previous release."""
     if isinstance(document, list | tuple):
-        return [as_first_release(item, where) for item in document]
+        return [as_previous_release(item, where) for item in document]
     if not isinstance(document, dict):
         return document
     return {
-        key: as_first_release(value, f"{where}{key}.")
+        key: as_previous_release(value, f"{where}{key}.")
         for key, value in document.items()
-        if f"{where}{key}".replace("pg2", "pg1") in FIRST_RELEASE["status"]
+        if f"{where}{key}".replace("pg2", "pg1") in PREVIOUS_RELEASE["status"]
     }
 
 
@@ -145,7 +145,7 @@ def _play(wait, ending, statuses):
         contextlib.redirect_stdout(_Stream("out", daemon, lines)),
         contextlib.redirect_stderr(_Stream("err", daemon, lines)),
     ):
-        patch.setattr(client, "ask_as_received", daemon.ask)
+        patch.setattr(client, "exchange", daemon.ask)
         patch.setattr(time, "monotonic", lambda: daemon.now)
         patch.setattr(time, "sleep", daemon.sleep)
         patch.setattr(sys, "stdin", io.StringIO())
@@ -167,8 +167,6 @@ def transcript(wait):
         healthy_status(**changes or {}) for changes in (wait.before, wait.during, wait.after)
     ]
     runs = {ending: _play(wait, ending, statuses) for ending in ENDINGS}
-    if wait.in_first_release:
-        runs[OLDER] = _play(wait, OLDER, list(map(as_first_release, statuses)))
     rows = zip(*(lines[:-1] for _, lines in runs.values()), strict=False)
     common = [row[0] for row in itertools.takewhile(lambda row: len(set(row)) == 1, rows)]
     text = [f"$ failoverd {wait.line}", *common]

@@ -71,10 +71,6 @@ class KeptWal:
         return self.end.bytes >= position.bytes - position.bytes % SMALLEST_SEGMENT_BYTES
 
 
-AT_MAX_SIZE = "it has reached keeper.max_size"
-"""How the detail of such a keeper begins. An older daemon would reject a field for this."""
-
-
 @dataclass(frozen=True, slots=True)
 class KeeperReport:
     state: KeeperState
@@ -99,14 +95,12 @@ class KeeperReport:
 
     Its WAL may then begin later than reported, by any amount.
     """
+    is_at_max_size: bool = stored(False, added=True)
+    """Whether the keeper is full because of `keeper.max_size`, and not because of its disk."""
 
     @property
     def name(self) -> str:
         return "" if self.wal is None else self.wal.name
-
-    @property
-    def is_at_max_size(self) -> bool:
-        return self.detail.startswith(AT_MAX_SIZE)
 
     @property
     def lacks_room(self) -> bool:

@@ -228,7 +228,7 @@ def verdict_notice(status: Status, machine: Machine, at: WallTime) -> dict[str, 
 def _first_command(status: Status) -> str:
     """Return the first step back to a protected cluster if it is a command without a risk."""
     option, command = f" --cluster {status['cluster']}", "failoverd check"
-    for step in status.get("repair_steps", [])[:1]:
+    for step in status["repair_steps"][:1]:
         is_plain = step["action"] == Action.COMMAND and not step["risk"]
         command = step["command"].removesuffix(option) if is_plain else "failoverd status"
     return command + option

@@ -139,7 +139,7 @@ def open_session(
     configuration, folder = read_configuration(file, cluster), str(file.parent)
     daemon.select(configuration.name)
     if not is_synchronous_written(configuration.cluster):
-        synchronous = status.get("synchronous") if (status := daemon.status()) else None
+        synchronous = status["synchronous"] if (status := daemon.status()) else None
         is_managed = synchronous is not None and synchronous["mode"] != "unmanaged"
         configuration = configuration.with_replication(is_managed=is_managed)
     local = this_machine(file.parent)

@@ -131,7 +131,7 @@ def _is_agreed(run: Run, name: str, *, sets_data_aside: bool) -> bool:
 
 
 def _steps_for(status: Status | None, name: str) -> list[NextStepStatus]:
-    steps = status.get("repair_steps", []) if status else []
+    steps = status["repair_steps"] if status else []
     return [step for step in steps if step["node"] == name]
 
 
@@ -146,7 +146,7 @@ def _steps_up_to(status: Status | None, name: str) -> list[NextStepStatus]:
 def require_primary(run: Run, hosts: Sequence[Found]) -> None:
     """Raise SetupError with the way out, if a host has no server and the primary is down."""
     status = None if all(host.servers for host in hosts) else _status(run)
-    if not (status and status.get("next_steps") and status["primary"]):
+    if not (status and status["next_steps"] and status["primary"]):
         return
     if not status["nodes"][status["primary"]]["up"]:
         problem = f"setup can do no more while the primary, {status['primary']}, is down."

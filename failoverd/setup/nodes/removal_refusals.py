@@ -36,7 +36,7 @@ def _why_fence_is_pending(name: str, node: NodeStatus) -> str:
     if node["up"] and node["role"] == "primary" and "system_identifier" not in node["changed"]:
         return f"{name} accepts writes, although it is not the cluster's primary. {fence}"
     # A closed start gate is not enough. It can be bypassed, and the daemon would no longer notice.
-    is_confirmed = node["job"] == "owed_guard" and node.get("fence_confirmed")
+    is_confirmed = node["job"] == "owed_guard" and node["fence_confirmed"]
     is_pending = node["job"] in ("owed_fence", "superseded", "owed_guard")
     if not is_pending or (is_confirmed and node["host"] != "ok"):
         return ""

@@ -5,7 +5,6 @@ from types import SimpleNamespace
 import pytest
 
 from failoverd.cli import copy_progress, waiting
-from failoverd.text import progress_suffix
 
 
 @pytest.mark.parametrize(
@@ -19,15 +18,12 @@ def test_quick_phases_are_named_only_if_verbose(verbose, expected, monkeypatch, 
     assert capsys.readouterr().out.split() == expected.split()
 
 
-@pytest.mark.parametrize("is_older_daemon", [False, True])
-def test_phase_is_named_once_while_its_amounts_change(is_older_daemon, capsys):
+def test_phase_is_named_once_while_its_amounts_change(capsys):
     display = copy_progress._Display(verbose=True)
     for done in (1024, 2048):
         progress = {"phase": "copying", "done_bytes": done, "total_bytes": 4096}
         progress |= {"rate_bytes_s": 0, "remaining_s": None}
-        detail = "pg2 is being copied" + progress_suffix(done, 4096)
-        if not is_older_daemon:
-            progress["activity"], detail = "pg2 is being copied", f"pg2 has {done} bytes so far"
+        progress["activity"], detail = "pg2 is being copied", f"pg2 has {done} bytes so far"
         display.show({"job_detail": detail, "progress": progress})
     lines = capsys.readouterr().out.splitlines()
     assert [line for line in lines if "pg2" in line] == ["pg2 is being copied."]

@@ -116,7 +116,7 @@ def output_of(monkeypatch, line, *statuses):
         status = remaining.pop(0) if remaining[1:] else next(iter(remaining), healthy_status())
         return 200, {"clusters": [status]} if where.endswith("clusters") else status
 
-    monkeypatch.setattr(client, "ask_as_received", ask)
+    monkeypatch.setattr(client, "exchange", ask)
     outcome = CliRunner().invoke(cli, ["--socket", "/nonexistent", *line.split()])
     assert outcome.exit_code == 0, outcome.output
     return outcome.output.splitlines()

@@ -6,31 +6,13 @@ import ast
 from pathlib import Path
 
 import pytest
-from click.shell_completion import ShellComplete
 from click.testing import CliRunner
 
 from failoverd.cli import context
 from failoverd.cli.failover import _say_what_would_be_done, require_redirected
-from failoverd.cli.main import ELSEWHERE, FORMER_NAMES, SECTIONS, cli
+from failoverd.cli.main import ELSEWHERE, SECTIONS, cli
 from failoverd.observability.status_document import status_document
-from tests.docs.manual import manual
 from tests.support.builders import TRIO, watching
-
-
-@pytest.mark.parametrize(("former", "present"), FORMER_NAMES.items())
-def test_former_command_name_works_but_is_hidden(former, present):
-    run = CliRunner().invoke
-    assert (
-        run(cli, [former, "--help"]).output.splitlines()[2:]
-        == (run(cli, [present, "--help"]).output.splitlines()[2:])
-    )
-    words = [
-        item.value for item in ShellComplete(cli, {}, "failoverd", "_X").get_completions([], "")
-    ]
-    assert present in words
-    assert former not in words
-    assert f"\n  {former} " not in run(cli, ["--help"]).output
-    assert rf"\fB{former}\fR" not in manual()
 
 
 @pytest.mark.parametrize(("to", "best"), [("pg2", True), ("pg3", False)])

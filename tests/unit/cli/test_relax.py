@@ -12,9 +12,9 @@ from tests.support.strict_pair import FULL, STRICT, StrictPair
 from tests.support.unblocking import run_command
 
 
-def relax(pair, *arguments, answer=None, without=(), **seen):
+def relax(pair, *arguments, answer=None, **seen):
     words = ["relax", *arguments]
-    return run_command(pair, words, lambda: pair.runs(1, **seen), answer=answer, without=without)
+    return run_command(pair, words, lambda: pair.runs(1, **seen), answer=answer)
 
 
 def without_receivers():
@@ -27,11 +27,10 @@ def asynchronous():
     return pair
 
 
-@pytest.mark.parametrize("without", [(), ["pending"]], ids=["new daemon", "older daemon"])
 @pytest.mark.parametrize("seen", [{}, {"sync": "", "sync_waiters": 3}])
-def test_relax_fails_and_is_not_notified_while_commits_still_wait(seen, without):
+def test_relax_fails_and_is_not_notified_while_commits_still_wait(seen):
     pair = without_receivers()
-    result = relax(pair, "--for", "1h", without=without, has_standby=False, **seen)
+    result = relax(pair, "--for", "1h", has_standby=False, **seen)
     assert (result.exit_code, "not in effect: commits" in result.stderr) == (4, True)
     assert "relaxed" not in pair.noticed
     assert pair.runs(has_standby=False, sync="").noticed.count("relaxed") == 1

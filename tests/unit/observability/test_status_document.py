@@ -258,10 +258,3 @@ def test_last_probe_does_not_call_a_restore_or_a_fence_a_crash():
     fencing = watching().told(OperatorFailover(Trigger.COMMAND, "ann"))
     for daemon in restoring, fencing:
         assert last_probe(daemon.sees(down_primary(), cut_off())) == "Last probe: pg1 is down."
-
-
-def test_last_probe_of_an_older_daemon_is_shown_as_its_code():
-    daemon = watching().sees(down_primary(), cut_off())
-    status = status_document("main", daemon.machine, daemon.now, PAIR)
-    del status["last_probe"]
-    assert "Last probe: crashed" in status_screen(status).splitlines()

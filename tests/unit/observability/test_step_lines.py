@@ -7,7 +7,6 @@ from dataclasses import replace
 import pytest
 
 from failoverd.api.page import ClusterOnPage, page
-from failoverd.cli.older_daemon import fill_in
 from failoverd.cli.status import status_screen
 from failoverd.core.facts.cluster import GateState
 from failoverd.core.readiness.survey import Check, Verdict
@@ -102,19 +101,6 @@ def test_hanging_commits_get_no_advice_but_the_steps():
     assert "state_dir is full" in above_the_table
     assert "Free space on" not in "".join(status["details"])
     assert "ssh_login" not in above_the_table
-
-
-def test_advice_of_an_older_daemon_is_rendered_as_steps():
-    command = "failoverd confirm-fenced pg1"
-    blocked = {"advice": "bring pg1 back", "command": command, "command_effect": ""}
-    assert to_do_lines({"blocked": blocked}) == [
-        "1. bring pg1 back",
-        f"2. Let the failover continue: {command}",
-    ]
-    hanging = {"blocked": None, "synchronous": {"command": "failoverd relax --for 1h"}}
-    fill_in(hanging)
-    assert to_do_lines(hanging)[0].endswith(": failoverd relax --for 1h")
-    assert to_do_lines(hanging | {"headline": ["Run: failoverd relax --for 1h", ""]}) == []
 
 
 def test_cluster_option_is_added_to_failoverds_commands_only():
