@@ -1,7 +1,7 @@
 """Renews the dead-man switch on the primary's host once a second, in a separate task.
 
 A renewal makes no decision, so it does not wait for a poll and is not journaled. It travels over
-SQL, and over SSH whenever that is not acknowledged. An older host program is renewed only over SSH.
+SQL, and over SSH whenever that is not acknowledged.
 
 While no renewal is acknowledged, the daemon asks the watcher through the witnesses to keep the
 lease. Otherwise the watcher would take a cut link for a dead daemon, and release it.
@@ -161,7 +161,7 @@ class DeadManRenewal:
         return True
 
     async def _renew_over_sql(self, arming: Arming, node: Node) -> None:
-        session = await self._open_session(node) if arming.lease else None
+        session = await self._open_session(node)
         if session is None:
             return
         asked_at, began_at = clock.boottime(), clock.monotonic()
@@ -237,11 +237,11 @@ class DeadManRenewal:
         self._session = None
 
     async def _renew_over_ssh(self, arming: Arming, node: Node) -> None:
-        if arming.lease and clock.boottime() - self._sql_acknowledged_at < FRESH_S:
+        if clock.boottime() - self._sql_acknowledged_at < FRESH_S:
             return
-        if arming.lease and (self._is_sql_merely_slow(node) or self._is_ssh_too_slow(node)):
+        if self._is_sql_merely_slow(node) or self._is_ssh_too_slow(node):
             return
-        if arming.lease and self._would_delay_arming(arming, node):
+        if self._would_delay_arming(arming, node):
             return
         answer = None if self._reading(node) else await self._call(node, "dead_man_status", {})
         reading = self._reading(node)

@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 
-from failoverd.core.facts.cluster import HOST_PROGRAM, Outcome
+from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.values import Lsn, NodeName
 from failoverd.core.readiness.comparison.missing_data import MissingData
 from failoverd.effects.attempt import failure_text
@@ -36,7 +36,6 @@ MOST_ATTEMPTS = 10
 """How often a comparison is repeated if a host does not answer. It may be too slow every time."""
 
 ROUND_TRIP_S, SHARED_FOR_S, STEP_LIMIT_S = 3.0, 5.0, 30.0
-OUTDATED_PROGRAM = "the host program is too old, and `failoverd setup` updates it"
 
 _FILE = re.compile(r"([0-9]{1,10}(?:\.[0-9]{1,10})?):([0-9]{1,12})")
 _PAGE = re.compile(r"(\S+) +([0-9]{1,10}) +([0-9]{1,10}) *")
@@ -186,8 +185,6 @@ async def _call(node: Node, verb: str, limit_s: float, **extra: str) -> HostAnsw
 
 
 def _require_done(node: Node, answer: HostAnswer) -> None:
-    if answer.code == HOST_PROGRAM:
-        raise NotCompared(f"on {node.name}, {OUTDATED_PROGRAM}")
     if not answer.done:
         # A new primary may be too busy to name the suspect files, or have no free connection.
         is_transient = answer.outcome is not Outcome.OK or answer.field("verdict") == "not_named"

@@ -44,14 +44,7 @@ async def arm(effect: ArmDeadMan, context: EffectContext) -> DeadManArmed:
     asked_at = context.boottime()
     facts = await attempt.look()
     probe_s = context.boottime() - asked_at
-    if not effect.epoch and facts.is_epoch_owned is None:
-        # That host would let another daemon renew this switch.
-        raise attempt.not_done("the host program has been replaced by an older one")
-    if facts.recorded_timeline is None:  # An older host program polls the standbys by name.
-        names = sorted({context.memory.name_on_primary(name) for name in effect.standbys})
-        arguments = {"standbys": "\n".join(names)}
-    else:
-        arguments = await _lease_arguments(effect, attempt)
+    arguments = await _lease_arguments(effect, attempt)
     answer = await attempt.act(
         "dead_man_arm",
         facts,
@@ -68,11 +61,9 @@ async def arm(effect: ArmDeadMan, context: EffectContext) -> DeadManArmed:
     if not answer.done or armed_for is None:
         reason = STALE_EPOCH if answer.exit_status == HostExit.STALE_EPOCH else ""
         raise attempt.not_done(failure_text(answer), reason)
-    witnesses = None
-    if answer.field("lease"):
-        witnesses = effect.standbys.intersection(answer.fields.get("witness", ()))
-        if not witnesses:
-            raise attempt.not_done("the host named no standby to rely on")
+    witnesses = effect.standbys.intersection(answer.fields.get("witness", ()))
+    if not witnesses:
+        raise attempt.not_done("the host named no standby to rely on")
     sentence = "; ".join(
         (f"Armed the dead-man switch on {effect.node}", *answer.fields.get("refused", ()))
     )
@@ -131,9 +122,8 @@ def _is_merely_slow(attempt: Attempt) -> bool:
 async def _is_released_by_renewals(attempt: Attempt) -> bool:
     """Wait for the release that daemon/dead_man_renewal.py sends to an overloaded primary."""
     context = attempt.context
-    is_lease = context.arming is not None and context.arming.lease
     deadline = context.monotonic() + SLOW_RELEASE_LIMIT_S
-    if not (is_lease and attempt.node.address.budget.pace.is_overloaded(context.monotonic())):
+    if not attempt.node.address.budget.pace.is_overloaded(context.monotonic()):
         return False
     while context.monotonic() < deadline and (session := context.held(attempt.name)):
         has_answered, report = await lease_session.read_watcher(session, DISARM_LIMIT_S)

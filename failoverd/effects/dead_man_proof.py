@@ -178,12 +178,12 @@ async def _undetached_witness(arming: Arming, attempt: Attempt) -> str:
     for name, answer in zip(names, answers, strict=True):
         if not answer.ok:
             return f"{name} is not responding"
-        if not (answer.row["frozen"] or (arming.lease and name in context.memory.promoted_nodes)):
+        if not (answer.row["frozen"] or name in context.memory.promoted_nodes):
             return f"{name} is not disconnected from the old primary"
     for name, answer in zip(names, answers, strict=True):
         result = f"frozen={answer.row['frozen']} marked={answer.row['marked']}"
         attempt.runs.add_sql(name, IS_DETACHED, answer.look, result)
-        if arming.lease and not answer.row["marked"]:
+        if not answer.row["marked"]:
             raise _unusable(f"{name} shows that the dead-man switch had been disarmed")
     return ""
 
@@ -196,7 +196,7 @@ async def _expire_early(arming: Arming, renewed: Instant, effect: Fence, attempt
     context = attempt.context
     is_reachable = effect.is_forced or any(n == attempt.name for n, _ in attempt.runs.answered)
     is_over = renewed <= context.boottime()
-    if effect.mode is StopMode.FAST or not (is_reachable and arming.lease and is_over):
+    if effect.mode is StopMode.FAST or not (is_reachable and is_over):
         return False
     status = await attempt.call("dead_man_status", {}, LOOK_LIMIT_S)
     clock = host_clock_reading(status, context.monotonic(), context.monotonic())

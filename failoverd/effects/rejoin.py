@@ -95,7 +95,6 @@ PHASE_TEXTS = {
     "deleting": "deleting its old data",
     "restoring": "restoring a backup",
     "copying": "taking a new base backup",
-    "swapping": "moving the base backup into place",
     "replacing": "moving the copy into place",
     "starting": "starting it as a standby",
     "started": "started, waiting for streaming to begin",
@@ -136,9 +135,6 @@ async def _rejoin_status(attempt: Attempt, effect: Rejoin) -> HostAnswer:
             raise _failed(attempt, effect, why)
         if effect.attempt == 0 and not status.done:
             raise _failed(attempt, effect, failure_text(status), REBUILD_REFUSED)
-        if status.done and "request" not in status.fields:
-            why, advice = "the host program is too old", "Update it: failoverd setup"
-            raise _failed(attempt, effect, why, REBUILD_REFUSED, advice)
     return attempt.done(status, "no_answer")
 
 

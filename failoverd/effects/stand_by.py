@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 
-from failoverd.core.facts.cluster import GateState, Guard, HostFacts
+from failoverd.core.facts.cluster import Guard, HostFacts
 from failoverd.core.state.effects import Rejoin, StopMode
 from failoverd.core.state.results import REJOIN_FAILED, Rejoining
 from failoverd.effects.attempt import ROLE, Attempt, failure_text
@@ -84,7 +84,7 @@ async def _start_under_signal_file(attempt: Attempt, facts: HostFacts) -> HostAn
     context = attempt.context
     limit_s = context.limits.start_s + START_GRACE_S
     timeline = str(context.memory.timeline)
-    # This also enables a service that the fence has disabled. The oldest hosts have no other verb.
-    if facts.guard is Guard.OURS or facts.start_gate is GateState.UNSUPPORTED:
+    # This also enables a service that the fence has disabled.
+    if facts.guard is Guard.OURS:
         return await attempt.act("start", facts, limit_s, timeline=timeline)
     return await attempt.act("restart", facts, limit_s, mode="standby", timeline=timeline)

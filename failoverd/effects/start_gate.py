@@ -13,9 +13,7 @@ async def set_gate(effect: SetGate, context: EffectContext) -> GateSet:
     """Open or close a node's start gate, and store that durably on its host."""
     attempt = Attempt(context, effect.node, "gate_not_set", effect.epoch)
     state = GateState.CLOSED if effect.closed else GateState.OPEN
-    facts = context.view.report(effect.node).host.facts
-    knows_boots = facts is not None and facts.recorded_timeline is not None
-    mode = "open_this_boot" if effect.this_boot and knows_boots else state
+    mode = "open_this_boot" if effect.this_boot else state
     arguments = {"mode": mode, **({"method": "hold"} if effect.closes_responder else {})}
     answer = attempt.done(await attempt.act_now("gate", context.limits.freeze_s, **arguments))
     if answer.field("verdict") != state:

@@ -9,6 +9,7 @@ from failoverd.core.facts.cluster import (
     HOST_PROGRAM,
     NO_DATA_DIR,
     NOT_TRIED,
+    OUTDATED_HOST_PROGRAM,
     SPOKE,
     HostReport,
     Installation,
@@ -19,7 +20,7 @@ from failoverd.core.facts.values import Instant
 from failoverd.transport.addresses import fallback_address
 from failoverd.transport.budget import Lane
 from failoverd.transport.host import LATE_S, Host, HostAnswer
-from failoverd.transport.host_facts import host_facts, reach_outcome
+from failoverd.transport.host_facts import host_facts, is_outdated, reach_outcome
 from failoverd.transport.postgres import Monotonic
 
 ROUND_TRIP_S = 1.0
@@ -86,6 +87,9 @@ async def _status(
 def host_report_of(answer: HostAnswer, began: Instant, ended: Instant) -> HostReport:
     if not answer.done:
         return HostReport(_failed_host_probe(answer, began, ended))
+    if is_outdated(answer):
+        detail = "the host program is too old"
+        return HostReport(Look(Outcome.REJECTED, began, ended, detail, OUTDATED_HOST_PROGRAM))
     facts = host_facts(answer, began)
     if facts is None:
         return HostReport(Look(Outcome.UNKNOWN, began, ended, "the reply could not be parsed"))

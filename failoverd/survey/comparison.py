@@ -23,7 +23,7 @@ from failoverd.core.readiness.comparison.missing_data import MissingData, with_d
 from failoverd.core.readiness.steps import COMPARISON, DATA, HOST, OF_COMPARISON, Step
 from failoverd.core.readiness.survey import Findings
 from failoverd.core.state.machine import Machine
-from failoverd.effects.compare_data import OUTDATED_PROGRAM, NotCompared, missing_on_either
+from failoverd.effects.compare_data import NotCompared, missing_on_either
 from failoverd.effects.context import Node
 from failoverd.survey.completions import Turn, basis_of
 from failoverd.survey.description import describe_over_sql, description_from_host
@@ -53,8 +53,6 @@ async def describe(
     timed_out = findings.completions.has_timed_out(node.name, HOST)
     if host is None or not host.owns_data:
         problem = "failoverd cannot log in as the owner of the data directory"
-    elif not host.can_describe:
-        problem = OUTDATED_PROGRAM
     elif timed_out:
         problem = "the host did not answer in time"
     else:
@@ -160,10 +158,6 @@ async def _missing_data(
 
     Raises NotCompared if the comparison fails.
     """
-    for node in (primary, standby):
-        host = findings.hosts.get(node.name)
-        if host is not None and not host.can_list_relations:
-            return f"on {node.name}, {OUTDATED_PROGRAM}"
     # On another timeline, the same WAL position does not mean the same pages.
     server = machine.view.server(standby.name)
     if server is None or not server.in_recovery or server.timeline != machine.memory.timeline:
@@ -218,9 +212,8 @@ class ComparisonUpdater:
         if began_at < self._described_at:
             return
         self._fingerprint, self._described_at = fingerprint, began_at
-        can_describe = all(host.can_describe for host in findings.hosts.values())
         self._was_incomplete = any(
-            (comparison.is_partial and can_describe)
+            comparison.is_partial
             or findings.completions.has_timed_out(name, COMPARISON, *OF_COMPARISON)
             for name, comparison in findings.comparisons.items()
         )
@@ -243,7 +236,7 @@ def _fingerprint(findings: Findings, machine: Machine) -> object:
     return (
         machine.memory.primary,
         {name: server.started_us for name, server in findings.servers.items()},
-        {n: (host.can_describe, host.can_list_relations) for n, host in findings.hosts.items()},
+        frozenset(findings.hosts),
         {
             name: (server.settings_loaded, server.timeline)
             for name, report in machine.view.nodes.items()

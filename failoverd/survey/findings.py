@@ -177,7 +177,7 @@ class ReadinessFindings(Findings):
 
     async def _rehearse(self, node: Node, turn: Turn, cluster: Mapping[NodeName, Node]) -> None:
         rehearsal, timed_out = None, False
-        if self._can_query_on_host(node.name) and self.hosts[node.name].knows_rehearsal:
+        if self._can_query_on_host(node.name):
             until = Instant(turn.began_at + ROUND_S)
             try:
                 rehearsal = await rehearse(node, cluster, clock.monotonic, until)

@@ -15,7 +15,6 @@ from typing import Any
 
 from failoverd.config.certificates import CertificateFile, certificate_ends
 from failoverd.core.facts.cluster import (
-    HOST_PROGRAM,
     LOCK_NOT_AVAILABLE,
     NO_DATA_DIR,
     Look,
@@ -62,12 +61,6 @@ async def look_at_host_readiness(
         arguments = {**arguments, "tools_stamp": previous.tools_stamp}
     began, began_at = monotonic(), wall()
     answer = await host.call_in_turn("readiness", arguments, timeout_s=timeout_s)
-    if answer.code == HOST_PROGRAM and arguments.get("address"):
-        # The installed program of release 0.1.0 refuses every address but a virtual IP.
-        began, began_at = monotonic(), wall()
-        answer = await host.call_in_turn(
-            "readiness", {**arguments, "address": ""}, timeout_s=timeout_s
-        )
     ended, ended_at = monotonic(), wall()
     if not answer.done:
         rejected = answer.outcome is Outcome.OK
@@ -81,12 +74,10 @@ async def look_at_host_readiness(
         return Look(Outcome.UNKNOWN, began, ended, "the reply could not be parsed"), None
     if previous is not None and readiness.tools_stamp == arguments.get("tools_stamp"):
         readiness = replace(readiness, tools=previous.tools)
-    gate: GateStatus | None = GateStatus()
-    if answer.field("knows_gate"):  # An older installed program would refuse this operation.
-        answer = await host.call_in_turn("gate_status", arguments, timeout_s=timeout_s)
-        gate = gate_status(answer)
-        if answer.timed_out:
-            readiness = replace(readiness, timed_out=readiness.timed_out | {GATE.name})
+    answer = await host.call_in_turn("gate_status", arguments, timeout_s=timeout_s)
+    gate = gate_status(answer)
+    if answer.timed_out:
+        readiness = replace(readiness, timed_out=readiness.timed_out | {GATE.name})
     return Look(Outcome.OK, began, ended), replace(readiness, start_gate=gate)
 
 
@@ -117,12 +108,12 @@ def gate_status(answer: HostAnswer) -> GateStatus | None:
     if not answer.done:
         return None
     is_attached = answer.field("attached") == "yes"
-    is_current, lacks_watcher = (answer.field(key) == "yes" for key in ("current", "lacks_watcher"))
+    lacks_watcher = answer.field("lacks_watcher") == "yes"
     state, problem = answer.field("start_gate"), answer.field("reason")
     lacks_shutdown_unit = answer.field("lacks_shutdown_unit") == "yes"
     tunnels = tuple(sorted(set(answer.fields.get("unordered_tunnel", ()))))
     return GateStatus(
-        state, is_attached, problem, is_current, lacks_watcher, lacks_shutdown_unit, tunnels,
+        state, is_attached, problem, lacks_watcher, lacks_shutdown_unit, tunnels,
         unknown_tunnels=tuple(sorted(set(answer.fields.get("unknown_tunnel", ())))),
         shutdown_unit=answer.field("shutdown_unit"),
         is_from_other_release=bool({*answer.fields.get("script_sum", ())} - {start_gate_sum()}),
@@ -175,10 +166,6 @@ def host_readiness(
         address_secondary=answer.field("address") == "secondary",
         main_address=answer.field("main_address"),
         neighbors=parse_neighbors(answer),
-        knows_rehearsal=answer.field("knows_rehearsal") == "yes",
-        can_describe=answer.field("knows_describe") == "yes",
-        can_list_relations=answer.field("knows_relations") == "yes",
-        can_copy_slots=answer.field("knows_slots") == "yes",
         program_outdated=answer.field("program") != digest(),
         stale_settings=tuple(answer.field("stale_pins").split()),
         login_s=max(0.0, round_trip_s - int(answer.field("took")) / CENTISECONDS),

@@ -123,9 +123,7 @@ def _settings(fields: Fields) -> dict[str, Setting]:
     settings = settings_with_files(part["running"], part["files"] or (), part["overridden"])
     altered = {name.lower() for name in part.get("altered", ())} & settings.keys()
     if limit := settings.get("max_slot_wal_keep_size"):
-        # The script of an earlier release keeps no record, but sets only odd numbers.
-        odd = limit.running if re.fullmatch(r"\d*[13579]", limit.running or "") else None
-        own = part.get("own_slot_limit", odd)
+        own = part.get("own_slot_limit")
         settings["max_slot_wal_keep_size"] = replace(limit, own_value=own)
     return settings | {name: replace(settings[name], is_altered=True) for name in altered}
 

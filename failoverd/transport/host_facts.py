@@ -29,6 +29,11 @@ from failoverd.text import visible
 from failoverd.transport.host import HostAnswer
 
 
+def is_outdated(answer: HostAnswer) -> bool:
+    """Return whether a status lacks the newest field that the previous release always reports."""
+    return "boot_id" in answer.fields and "epoch_owned" not in answer.fields
+
+
 def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
     """Parse the host facts in a reply. Return None if any of them is missing or malformed."""
     if answer.outcome is not Outcome.OK:
@@ -37,7 +42,6 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
         pid = answer.field("postmaster_pid")
         checkpoint = answer.field("checkpoint_lsn")
         guard_epoch = answer.field("guard_epoch")
-        recorded = answer.field("recorded_timeline")
         oldest_wal = answer.field("oldest_wal")
         state = _required_field(answer, "control_state")
         is_known_state = state in ControlState.__members__.values()
@@ -58,16 +62,16 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             guard=Guard(answer.field("guard")),
             guard_epoch=Epoch(int(guard_epoch)) if guard_epoch else None,
             epoch=Epoch(int(answer.field("epoch"))),
-            is_epoch_owned={"yes": True, "no": False}.get(answer.field("epoch_owned")),
+            is_epoch_owned={"yes": True, "no": False}[answer.field("epoch_owned")],
             recovering=answer.field("recovering"),
             dead_man=answer.field("dead_man"),
             other_manager=answer.field("other_manager"),
             postmaster_status=answer.field("postmaster_status").strip(),
-            start_gate=GateState(answer.field("start_gate")),
+            start_gate=GateState(_required_field(answer, "start_gate")),
             start_requested=answer.field("start_requested") == "yes",
             unit_crashed=answer.field("unit_crashed") == "yes",
             last_error=answer.field("last_error").strip(),
-            recorded_timeline=Timeline(int(recorded)) if recorded else None,
+            recorded_timeline=Timeline(int(answer.field("recorded_timeline"))),
             wal_timeline=Timeline(int(own)) if (own := answer.field("own_timeline")) else None,
             wal_history=tuple(map(_parent, answer.field("own_history").split())),
             free_bytes=min(map(int, answer.fields.get("free_bytes", ())), default=None),

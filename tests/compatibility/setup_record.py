@@ -8,33 +8,19 @@ with every kind of change. That one must only be read, because its scripts would
 
 import getpass
 import sys
-from importlib import import_module
 from pathlib import Path
 
-from failoverd import setup
 from failoverd.config.models import Postgres
+from failoverd.setup.health.health_responder import responder_step
+from failoverd.setup.hosts import findings
+from failoverd.setup.hosts.shell import Shell
+from failoverd.setup.record.record import Record
+from failoverd.setup.record.undo_steps import undo_script
+from failoverd.setup.steps import steps
+from failoverd.setup.steps.start_gate import StartGate
+from failoverd.setup.steps.step_kinds import Kind
 
-PACKAGE = Path(setup.__file__).parent
-IS_FIRST_RELEASE = (PACKAGE / "carry_out.py").exists()
-
-
-def module(name, earlier_name):
-    """Import a module of setup. Earlier releases had all of them in one folder."""
-    is_earlier = (PACKAGE / "steps.py").exists()
-    return import_module(f"failoverd.setup.{earlier_name if is_earlier else name}")
-
-
-hosts, findings = module("hosts.shell", "hosts"), module("hosts.findings", "findings")
-steps = module("steps.steps", "steps")
-if IS_FIRST_RELEASE:
-    from failoverd.setup.carry_out import Record, take_back
-else:
-    health_responder = module("health.health_responder", "health_responder")
-    Record = module("record.record", "record").Record
-    StartGate = module("steps.start_gate", "start_gate").StartGate
-    undo_script = module("record.undo_steps", "undo").undo_script
-
-LOCAL = (hosts.Machine if IS_FIRST_RELEASE else hosts.Shell)("", seen_from="192.0.2.1")
+LOCAL = Shell("", seen_from="192.0.2.1")
 RULE = 'host "postgres" "failoverd" 192.0.2.1/32 scram-sha-256'
 ORIGINAL_FILES = {"pg_hba.conf": "local all all peer\n", "config": "it's\ncd /\nkey=1\n"}
 
@@ -49,8 +35,7 @@ def member_in(folder):
 def file_steps(folder):
     yield steps.new_file("", "a file", f"{folder}/password", "top secret", mode="600")
     yield steps.known_hosts(f"{folder}/known_hosts", ["a 1", "b 2"], "the keys")
-    if not IS_FIRST_RELEASE:
-        yield steps.edited_file("an edit", f"{folder}/config", ORIGINAL_FILES["config"], "new")
+    yield steps.edited_file("an edit", f"{folder}/config", ORIGINAL_FILES["config"], "new")
 
 
 def all_steps(folder):
@@ -63,12 +48,10 @@ def all_steps(folder):
     yield steps.authorized_key(member, "ssh-ed25519 AAAA")
     yield steps.sudo_rules(member, "pg")
     yield steps.kept_wal(member)
-    yield steps.Step("", "the service", getattr(steps, "Kind", str)("service"))
-    if not IS_FIRST_RELEASE:
-        gate = StartGate(member, Postgres())
-        yield gate.step()
-        responder = getattr(health_responder, "responder_step", None) or health_responder._responder
-        yield responder(gate, "8008")
+    yield steps.Step("", "the service", Kind.SERVICE)
+    gate = StartGate(member, Postgres())
+    yield gate.step()
+    yield responder_step(gate, "8008")
 
 
 def write(folder):
@@ -87,8 +70,6 @@ def write(folder):
 
 def undo(folder):
     record = Record(LOCAL, str(folder))
-    if IS_FIRST_RELEASE:
-        assert not any(reason for _, reason in take_back(record, {"": LOCAL}))
     for entry in reversed(record.made):
         assert LOCAL.run(undo_script(entry)).status == 0
         record.forget(entry)

@@ -185,6 +185,10 @@ def test_configuration_schema_is_compatible(still_there):
     for section, key, earlier in (
         ("detection", "fresh_interval", "1s"),
         ("failover", "on_split_brain", "alert"),
+        ("failover", "cooldown_mode", "strict"),
+        ("failover", "max_commit_stall", None),
+        ("failover", "restart_without_standbys", False),
+        ("rebuild", "automatic", False),
         ("fencing", "ladder", ["stop"]),
         ("replication", "user", ""),
         ("replication", "sslmode", "prefer"),

@@ -1,12 +1,15 @@
-"""Releases undo each other's setup.json, and this one needs no title to do so."""
+"""This release undoes the setup.json of every release, and the previous one undoes this one's."""
 
 from __future__ import annotations
 
+import getpass
+import gzip
 import json
 import os
 import subprocess
 import sys
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -17,17 +20,25 @@ from failoverd.setup.undo.undo import _Undo
 from failoverd.setup.undo.undo_survey import Survey
 from tests.compatibility import setup_record
 from tests.compatibility.setup_record import LOCAL, ORIGINAL_FILES, all_steps
-from tests.support.releases import BEFORE_SCHEMA_7, RELEASES, package_before
+from tests.support.releases import package_before
 
 pytestmark = pytest.mark.long
 
-WITHOUT_KINDS = [release.commit for release in RELEASES if release.version == "0.2.0"]
-each_release = pytest.mark.parametrize("release", [release.commit for release in RELEASES[1:]])
-"""Version 0.1.0 had no `setup`."""
+RECORDED = json.loads(
+    gzip.decompress(Path(__file__).with_name("setup_records.json.gz").read_bytes())
+)
+"""The files that `setup_record.py write` has left with each release. 0.1.0 had no `setup`."""
 
 
-def run_with(release, verb, folder):
-    environment = {**os.environ, "PYTHONPATH": str(package_before(release))}
+def restore(release, folder):
+    (folder / "all").mkdir()
+    for name, text in RECORDED[release].items():
+        own = text.replace("RECORDED_FOLDER", str(folder))
+        (folder / name).write_text(own.replace("RECORDED_OWNER", getpass.getuser()))
+
+
+def run_previous_release(verb, folder):
+    environment = {**os.environ, "PYTHONPATH": str(package_before())}
     words = [sys.executable, setup_record.__file__, verb, folder]
     subprocess.run(words, env=environment, check=True)
 
@@ -41,11 +52,11 @@ def overwrite(folder, **fields):
     file.write_text(json.dumps([entry | fields for entry in json.loads(file.read_text())]))
 
 
-@each_release
+@pytest.mark.parametrize("release", RECORDED)
 def test_record_of_an_earlier_release_is_recognized_and_undone(release, tmp_path):
-    run_with(release, "write", tmp_path)
+    restore(release, tmp_path)
     stored = json.loads((tmp_path / "all/setup.json").read_text())
-    assert release not in WITHOUT_KINDS or not any("kind" in entry for entry in stored)
+    assert not release.startswith("0.2.0") or not any("kind" in entry for entry in stored)
     record, plan = Record(LOCAL, f"{tmp_path}/all"), list(all_steps(tmp_path))
     assert len(record.made) == len(stored) == sum(map(record.has, plan))
     record.save(record.made)
@@ -54,23 +65,16 @@ def test_record_of_an_earlier_release_is_recognized_and_undone(release, tmp_path
     assert files_in(tmp_path) == ORIGINAL_FILES
 
 
-@each_release
-def test_earlier_release_undoes_this_record(release, tmp_path):
+def test_previous_release_undoes_this_record(tmp_path):
     setup_record.write(tmp_path)
     assert "top secret" not in (tmp_path / "setup.json").read_text()
-    run_with(release, "undo", tmp_path)
+    run_previous_release("undo", tmp_path)
     assert files_in(tmp_path) == ORIGINAL_FILES
-
-
-def test_titles_keep_the_parts_that_earlier_releases_parse(tmp_path):
-    titles = "".join(f"\n{step.title}" for step in all_steps(tmp_path))
-    assert "\nthe role failoverd_replication," in titles
-    assert "\n/opt/failoverd-host:" in titles
 
 
 def test_edit_during_a_downgrade_is_followed_after_the_upgrade(tmp_path):
     setup_record.write(tmp_path)
-    run_with(BEFORE_SCHEMA_7, "follow", tmp_path)
+    run_previous_release("follow", tmp_path)
     setup_record.follow(tmp_path)
     setup_record.undo(tmp_path)
     assert files_in(tmp_path) == ORIGINAL_FILES

@@ -43,7 +43,7 @@ from failoverd.journal.store import Journal
 from failoverd.observability.history import Incidents
 from failoverd.transport.etcd import KeyValue
 from tests.compatibility.stored_shape import stored_examples
-from tests.support.releases import BEFORE_BUDGET, package_before
+from tests.support.releases import package_before
 from tests.support.scripted_overload import overloaded
 from tests.support.written import block
 
@@ -157,7 +157,7 @@ def test_earlier_follower_reads_the_state_of_an_overloaded_primary(tmp_path):
     machine = replace(machine, memory=replace(machine.memory, commit_stall=CommitStall(1.0, 2.0)))
     result = subprocess.run(
         [sys.executable, "-c", READ_MACHINE], input=dumps(shared_part(machine)), cwd=tmp_path,
-        env={"PYTHONPATH": str(package_before(BEFORE_BUDGET))}, capture_output=True, text=True,
+        env={"PYTHONPATH": str(package_before())}, capture_output=True, text=True,
         check=False,
     )  # fmt: skip
     assert result.stdout == "pg1\n", result.stderr

@@ -174,30 +174,7 @@ def test_documented_configuration_keys_exist():
     assert [item for item in named if item[1] not in keys[item[0]]] == []
 
 
-RELEASED_LINKS = """
-    comparison.md configuration.md data-loss.md
-    data-loss.md#a-primary-that-was-restored-from-a-snapshot
-    data-loss.md#data-that-replication-does-not-carry data-loss.md#salvage dead-man.md design.md
-    design.md#states detection.md detection.md#what-it-concludes diagnoses.md differences.md
-    fencing.md fencing.md#before-a-host-is-powered-off http-api.md install.md
-    install.md#supported-systems leadership.md load-balancers.md
-    load-balancers.md#moving-from-patroni metrics.md monitoring.md nodes.md operation.md
-    operation.md#upgrading-and-downgrading operation.md#what-it-keeps readiness.md rebuild.md
-    recover.md recovery.md recovery.md#another-cluster-in-the-primarys-place redirect.md
-    redirect.md#a-virtual-ip redirect.md#dns redirect.md#reads redirect.md#the-application
-    redirect.md#verification rehearsals.md rejoin.md restarts.md rolling-restart.md salvage.md
-    security.md several-daemons.md start-gate.md states.md switchover.md
-    switchover.md#wal-consumers
-    dead-man.md#while-failoverd-is-away operation.md#changing-the-configuration
-    operation.md#replacing-secrets recovery.md#data-that-the-new-primary-lacks
-    removing-settings.md setup-owns.md templates.md
-"""
-"""What the messages, deployment files and changelogs of earlier releases link to, except alerts."""
-
-
-def test_links_in_the_changelog_and_earlier_releases_still_work():
-    links = [link.partition("#")[::2] for link in RELEASED_LINKS.split()]
-    assert [link for link in links if is_broken(ROOT / "docs" / "index.md", *link)] == []
+def test_links_in_the_changelog_work():
     changelog = ROOT / "CHANGELOG.md"
     assert [
         link for link in LINK.findall(changelog.read_text()) if is_broken(changelog, *link)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import ControlState
-from failoverd.core.facts.dead_man import FIRED, Arming, HostClockReading, ServerRun
+from failoverd.core.facts.dead_man import Arming
 from failoverd.core.facts.evidence import FenceProof, ProofKind
 from failoverd.core.facts.values import Instant, Lsn, NodeName
 from failoverd.core.state.effects import (
@@ -18,7 +18,6 @@ from failoverd.core.state.effects import (
 )
 from failoverd.core.state.results import (
     DEAD_MAN_VOID,
-    DeadManArmed,
     DeadManDisarmed,
     EffectFailed,
     Fenced,
@@ -35,7 +34,6 @@ from tests.explore.world import (
     EVIDENCE,
     FAILED,
     HUNG,
-    LEASE_NAME,
     UP,
     Requester,
     Server,
@@ -78,8 +76,7 @@ def powered_off(world: World, effect: Fence, now: Instant) -> tuple[World, Resul
     if effect.keep_power_on:
         return world, FAILED
     server = world[effect.node]
-    off = replace(server.unpowered(), isolated=True) if server.keeps_lease else server
-    off = replace(off, process=DEAD)
+    off = replace(server.unpowered(), isolated=True, process=DEAD)
     unknown = ControlState.UNKNOWN
     proof = FenceProof(
         ProofKind.POWERED_OFF, effect.node, effect.epoch, now, unknown, None, EVIDENCE
@@ -99,11 +96,11 @@ def expired(world: World, effect: Fence, now: Instant, armed: Arming) -> tuple[W
     named = [world[name] for name in armed.standbys]
     if not all(one.answers and one.recovery and one.frozen == Stamp(effect.epoch) for one in named):
         return world, FAILED
-    if armed.lease and not all(one.marker for one in named):
+    if not all(one.marker for one in named):
         return world, EffectFailed(DEAD_MAN_VOID, EVIDENCE)
     server = world[effect.node]
     if server.dead_man:
-        world = expire(world, effect.node) if server.keeps_lease else world.fires(effect.node)
+        world = expire(world, effect.node)
     elif server.writable or server.starting:
         raise AssertionError(f"{effect.node} counts as armed, and nothing is armed there")
     kind, unknown = ProofKind.DEAD_MAN_EXPIRED, ControlState.UNKNOWN
@@ -138,21 +135,14 @@ def _ended(server: Server) -> str:
 
 
 def armed_on(world: World, effect: ArmDeadMan, now: Instant) -> tuple[World, Result]:
-    node, server = effect.node, world[effect.node]
+    server = world[effect.node]
     if server.process != UP or server.recovery or server.guard:
         return world, FAILED
-    if server.keeps_lease:
-        return arm_lease(world, effect, now)
-    assert effect.epoch, f"{node} is armed in epoch 0, which its host program cannot claim"
-    armed, boot = replace(server, dead_man=Stamp(effect.epoch), fired=False), f"boot {server.boot}"
-    life, reading = ServerRun(boot, 1, "1"), HostClockReading(boot, 1.0, now, now)
-    return world.having(node, armed), DeadManArmed(LEASE_NAME, life, reading, EVIDENCE)
+    return arm_lease(world, effect, now)
 
 
 def disarmed(world: World, effect: DisarmDeadMan) -> tuple[World, Result]:
     server = world[effect.node]
-    if server.fired and not server.keeps_lease:
-        return world, EffectFailed(FIRED, EVIDENCE)
     return world.having(effect.node, server.released()), DeadManDisarmed(EVIDENCE)
 
 

@@ -169,7 +169,7 @@ def faults(node: Node) -> Iterator[tuple[str, Node]]:
             yield f"{name} is cut off", to(replace(budget, cuts=budget.cuts - 1), host=False)
         if name == primary and server.answers and budget.losses:
             spent = replace(budget, losses=budget.losses - 1)
-            lost = to(spent, host=False, process=HUNG, isolated=server.keeps_lease)
+            lost = to(spent, host=False, process=HUNG, isolated=True)
             yield f"{name} is lost to everybody", lost
         if not writes and server.process == UP and budget.standbys_lost:
             spent = replace(budget, standbys_lost=budget.standbys_lost - 1)
@@ -178,7 +178,7 @@ def faults(node: Node) -> Iterator[tuple[str, Node]]:
         # Only a person powers a fenced host on again. Without a start gate, it boots as a primary.
         turned_on = world.agent and not server.host and server.process == DEAD
         is_excused = node.changed_by_hand or (turned_on and not server.has_gate)
-        if server.process == DEAD and server.keeps_lease and budget.restarts:
+        if server.process == DEAD and budget.restarts:
             spent = replace(budget, restarts=budget.restarts - 1)
             reachable = world.having(name, server.reachable())
             started = replace(node, world=reachable.started_by_unit(name), budget=spent)
@@ -254,13 +254,11 @@ def expiries(node: Node) -> Iterator[tuple[str, Node]]:
         watched = bool(server.dead_man) and not server.recovery
         if not watched or is_renewed:
             continue
-        if server.keeps_lease and leases.may_expire(node.world, name):
+        if leases.may_expire(node.world, name):
             yield (
                 f"the lease of {name} expires",
                 replace(node, world=leases.expire(node.world, name)),
             )
-        elif not server.keeps_lease and not node.world.somebody_answers(name):
-            yield f"the dead-man of {name} fires", replace(node, world=node.world.fires(name))
 
 
 def watchers(node: Node) -> Iterator[tuple[str, Node]]:

@@ -9,7 +9,6 @@ from failoverd.core.facts.cluster import (
     SPOKE,
     ClusterView,
     ControlState,
-    GateState,
     Guard,
     HostFacts,
     HostReport,
@@ -127,7 +126,6 @@ def history_of(server: Server) -> TimelineHistory:
 
 def host_facts(server: Server, now: Instant) -> HostFacts:
     runs = server.process in (UP, HUNG)
-    is_standby = server.recovery and server.gate is not GateState.UNSUPPORTED
     return HostFacts(
         seen_at=now,
         boot_id=f"boot {server.boot}",
@@ -144,16 +142,16 @@ def host_facts(server: Server, now: Instant) -> HostFacts:
         postmaster_pid=None if server.process == CLEAN else 1,
         postmaster_started="1",
         listener=runs,
-        guard=Guard.OURS if server.guard else Guard.FOREIGN if is_standby else Guard.NONE,
+        guard=Guard.OURS if server.guard else Guard.FOREIGN if server.recovery else Guard.NONE,
         guard_epoch=Epoch(server.guard.epoch) if server.guard else None,
         guard_predates_boot=bool(server.guard),  # This allows more than a real host would.
         epoch=Epoch(server.epoch),
-        is_epoch_owned=server.owner is not None if server.keeps_lease else None,
+        is_epoch_owned=server.owner is not None,
         dead_man=FIRED if server.fired else "armed" if server.dead_man else "",
         start_gate=server.gate,
         start_requested=server.start_requested and not runs,
         is_host_shutting_down=server.is_shutting_down,
-        recorded_timeline=Timeline(server.record) if server.keeps_lease else None,
+        recorded_timeline=Timeline(server.record),
     )
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import GateState
 from failoverd.core.facts.evidence import ProofKind
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.policy import Policy
@@ -129,7 +128,7 @@ def _check_not_killed(before: Node, after: Node) -> None:
     if name is None or before.machine.incident is not None:
         return
     server = before.world[name]
-    if server.keeps_lease and server.writable and after.world[name].fired and not server.fired:
+    if server.writable and after.world[name].fired and not server.fired:
         assert not server.host, f"{name} is killed, although it reaches the daemon"
 
 
@@ -149,7 +148,7 @@ def asked_for(effect: Effect, node: Node) -> None:
             unseen = (node.changed_by_hand or turned_on) and not seen
             # The promotion itself refuses a standby that has lost its freeze.
             candidate = node.world[effect.candidate]
-            is_refused = old.keeps_lease and candidate.recovery and not candidate.frozen
+            is_refused = candidate.recovery and not candidate.frozen
             if not unseen and not node.vouched and not is_refused:
                 assert not old.writable, f"{proof.node} takes writes"
                 assert old.guard or old.process != UP, f"{proof.node} is not fenced"
@@ -179,7 +178,7 @@ def healed(node: Node) -> Node:
         back = server.recovery or bool(server.guard)
         if server.process == HUNG:
             back = server.recovery
-        if server.gate is not GateState.UNSUPPORTED and server.process in (DEAD, CLEAN):
+        if server.process in (DEAD, CLEAN):
             world = world.having(name, server.reachable())  # failoverd must start the server.
         else:
             world = world.having(name, replace(server.reachable(), process=UP, recovery=back))

@@ -33,8 +33,6 @@ class Scenario:
     """Whether an old primary rejoins automatically."""
     gated: bool = False
     """Whether the hosts have start gates, and the settings are those of `setup`."""
-    older_hosts: bool = False
-    """Whether the host program is one from before start gates and leases."""
     managed: bool = False
     """Whether failoverd manages synchronous replication, as it always does with the keeper."""
     keeper: bool = False
@@ -46,8 +44,6 @@ class Scenario:
 
     @property
     def gate(self) -> GateState:
-        if self.older_hosts:
-            return GateState.UNSUPPORTED
         return GateState.OPEN if self.gated else GateState.NONE
 
     @property
@@ -215,9 +211,6 @@ SCENARIOS = {
     ),
     "a crash within the cooldown": Scenario(
         Budget(crashes=2, restarts=1, orders=ORDERS({"ack"})), cooldown_s=40.0
-    ),
-    "older hosts: an isolated primary that comes back": Scenario(
-        Budget(losses=1, restarts=1), dead_man=True, older_hosts=True
     ),
     "gated: a power cut": Scenario(Budget(power_cuts=1), dead_man=True, gated=True),
     "gated: a power cut, the daemon killed": Scenario(

@@ -102,7 +102,7 @@ def unfence(world: World, effect: Unfence) -> Done:
     server = world[effect.node]
     if server.is_shutting_down and not server.writable:
         return world.having(effect.node, replace(server, guard=None)), FAILED
-    if server.keeps_lease and not server.writable:
+    if not server.writable:
         server = replace(server.released(), fired=False, start_requested=False)
     started = replace(server, guard=None, process=UP, recovery=False)
     return world.having(effect.node, started), Unfenced(EVIDENCE)
@@ -160,8 +160,7 @@ def rejoined(world: World, effect: Rejoin) -> Done:
         return world, EffectFailed(REJOIN_FAILED, EVIDENCE)
     if not source.answers or source.recovery or server.is_shutting_down:
         return world, Rejoining(False, EVIDENCE)
-    if server.keeps_lease:
-        server = replace(server.released(), record=0, fired=False, starting=False)
+    server = replace(server.released(), record=0, fired=False, starting=False)
     back = replace(
         server, process=UP, recovery=True, guard=None, frozen=None, follows=effect.primary,
         timeline=source.timeline, position=source.position, history=source.history,

@@ -86,14 +86,10 @@ def test_invariants_hold_a_way_out_exists_and_repaired_cluster_recovers(name):
                 assert by_hand or scenario.mode is not Mode.AUTOMATIC, end
 
 
-@pytest.mark.parametrize(
-    ("name", "epoch"),
-    [("gated: a power cut", 0), ("older hosts: an isolated primary that comes back", 1)],
-)
-def test_switch_is_armed_in_epoch_zero_unless_the_host_program_is_older(name, epoch):
-    scenario = SCENARIOS[name]
+def test_switch_is_armed_in_epoch_zero():
+    scenario = SCENARIOS["gated: a power cut"]
     node = first(scenario.policy, scenario.budget, scenario.standbys, gate=scenario.gate)
-    assert node.machine.dead_man.epoch == epoch
+    assert node.machine.dead_man.epoch == 0
 
 
 def test_every_effect_is_modelled():

@@ -113,11 +113,6 @@ class Server:
     """Whether the operator, warned of the loss, has given up this server after its promotion."""
 
     @property
-    def keeps_lease(self) -> bool:
-        """Whether the host program is current, unlike one from before gates and leases."""
-        return self.gate is not GateState.UNSUPPORTED
-
-    @property
     def has_gate(self) -> bool:
         return self.gate in (GateState.OPEN, GateState.CLOSED)
 
@@ -142,7 +137,7 @@ class Server:
         is_of_another = epoch == self.epoch and self.owner not in (None, requester.number)
         if epoch < self.epoch or is_of_another:
             return None
-        is_stored = epoch > self.epoch or (requester.claims_epoch_zero and self.keeps_lease)
+        is_stored = epoch > self.epoch or requester.claims_epoch_zero
         return replace(self, epoch=epoch, owner=requester.number) if is_stored else self
 
     def released(self) -> Server:
@@ -226,15 +221,6 @@ class World:
             name, replace(server, recovery=False, guard=None, timeline=timeline, history=history)
         )
 
-    def fires(self, name: NodeName) -> World:
-        """Return the cluster after an older host program's switch has fenced the node."""
-        server = self[name]
-        guard = server.guard or server.dead_man
-        process = DEAD if server.process in (UP, HUNG) else server.process
-        return self.having(
-            name, replace(server, process=process, guard=guard, dead_man=None, fired=True)
-        )
-
     def started_by_unit(self, name: NodeName) -> World:
         """Start a server that is down through its unit, which a closed gate holds back."""
         server = self[name]
@@ -246,10 +232,6 @@ class World:
         if recovery:
             server = replace(server.released(), record=0, fired=False)
         return self.having(name, replace(server, process=UP, recovery=recovery))
-
-    def somebody_answers(self, name: NodeName) -> bool:
-        """Return whether a standby streams from the node, which keeps its switch from firing."""
-        return self.upstream() == name and any(self.streams(other) for other in self.names)
 
     def writable(self) -> list[NodeName]:
         return [name for name in self.names if self[name].writable]

@@ -117,8 +117,8 @@ class Simulation:
             installation = INSTALLATIONS[kind]
             host.gate, host.gate_attached = installation.gate, installation.is_attached
             host.enabled, host.has_units = plan.starts_at_boot, installation.has_units
-            host.watcher = Watcher(self.world, host) if installation.keeps_lease else None
-            if host.watcher is not None and host.has_units:
+            host.watcher = Watcher(self.world, host)
+            if host.has_units:
                 host.watcher.start()
 
     def _begin(self, hosts: dict[NodeName, Host]) -> None:

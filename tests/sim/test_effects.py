@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from failoverd import clock
-from failoverd.core.state.effects import ArmDeadMan, Confirm, Promote, Quarantine
-from failoverd.core.state.results import DeadManArmed, EffectFailed, Quarantined
+from failoverd.core.state.effects import Confirm, Promote, Quarantine
+from failoverd.core.state.results import EffectFailed, Quarantined
 from failoverd.daemon.journaled_machine import EffectsToStart
 from failoverd.effects import perform
 from failoverd.effects.attempt import Attempt
@@ -119,19 +119,6 @@ def test_quarantine_by_another_daemon_in_the_same_epoch_counts_if_complete(is_st
     world.checks.append(events.setdefault)
     simulation.daemons[0].life.effects.start(EffectsToStart(0, (Quarantine("pg3", 3),)))
     simulation.kernel.run_until(3.5)
-    simulation.close()
-    assert isinstance(events["effect ends"][1], expected)
-
-
-@pytest.mark.parametrize(("epoch", "expected"), [(0, EffectFailed), (1, DeadManArmed)])
-def test_older_host_program_is_not_armed_in_an_epoch_that_it_cannot_claim(epoch, expected):
-    simulation, events = Simulation(plan()), {}
-    simulation.kernel.run_until(3.0)
-    simulation.world.hosts["pg1"].watcher = None
-    simulation.world.checks.append(events.setdefault)
-    arming = ArmDeadMan("pg1", epoch, frozenset({"pg2"}), 5.0, 1)
-    simulation.daemons[0].life.effects.start(EffectsToStart(0, (arming,)))
-    simulation.kernel.run_until(4.0)
     simulation.close()
     assert isinstance(events["effect ends"][1], expected)
 

@@ -226,21 +226,6 @@ def frozen_elsewhere(name: NodeName, at: float) -> NodeReport:
     return replace(seen, server=facts, last_server=facts)
 
 
-def older(node: NodeIs) -> NodeIs:
-    """Wrap a builder so that its host has a program from before start gates and leases."""
-
-    def build(name: NodeName, at: float) -> NodeReport:
-        seen = node(name, at)
-        assert seen.host.facts is not None
-        facts = replace(
-            seen.host.facts, start_gate=GateState.UNSUPPORTED, is_epoch_owned=None,
-            recorded_timeline=None, wal_timeline=None,
-        )  # fmt: skip
-        return replace(seen, host=replace(seen.host, facts=facts))
-
-    return build
-
-
 def sender(node: NodeName, sync: str = "async", lsn: int = HERE, *, name: str = "") -> Sender:
     """Return a pg_stat_replication row. The application name defaults to the node's name."""
     return Sender(name or node, HOSTS[node], "streaming", sync, Lsn(lsn))

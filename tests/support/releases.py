@@ -37,20 +37,6 @@ RELEASES = (
 """Every past release, oldest first. Add one when CHANGELOG.md gets a section after it."""
 PREVIOUS = RELEASES[-1]
 
-# The tests of a particular old behavior need a release that still has it.
-BEFORE_LEASE = RELEASES[2].commit
-"""The last release whose `setup` installed a dead-man switch without the primary's lease."""
-BEFORE_SCHEMA_7 = RELEASES[3].commit
-"""The last release with journals of schema 6, and without a unit for the keeper."""
-BEFORE_SMART_SHUTDOWN = RELEASES[4].commit
-"""The last release whose watcher holds a smart shutdown open."""
-BEFORE_BUDGET = RELEASES[5].commit
-"""The last release that does not limit the work that it leaves on a slow server."""
-BEFORE_SYNCHRONOUS_DEFAULT = RELEASES[6].commit
-"""The last release whose replication is asynchronous unless `synchronous` is written."""
-OLDEST_HOST_PROGRAM = "466497b76a74e91a7f8e4931b05e7f10841e9358"
-"""A later build of version 0.1.0, whose host program refuses arguments that it does not know."""
-
 
 def package_before(commit: str = PREVIOUS.commit) -> Path:
     """Return a release's directory, or skip the test if git history is missing."""

@@ -52,12 +52,11 @@ class ScriptedTime:
         self.poll()
 
 
-def run_command(daemon, words, poll, *, answer=None, without=()):
-    """Run a command. `answer` is typed on a terminal, and `without` hides fields of the status."""
+def run_command(daemon, words, poll, *, answer=None):
+    """Run a command. `answer` is typed on a terminal."""
 
     def ask(*request):
-        code, document = Cluster(daemon, None, None).asked(*request)
-        return code, {key: value for key, value in document.items() if key not in without}
+        return Cluster(daemon, None, None).asked(*request)
 
     terminal = SimpleNamespace(isatty=lambda: answer is not None)
     with pytest.MonkeyPatch.context() as patch:

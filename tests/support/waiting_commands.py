@@ -110,6 +110,7 @@ class _ScriptedDaemon:
             return (200, documents[route]) if route in documents else (404, "")
         if route in QUERIES:
             plan = {"nodes": ["pg2"], "steps": [], "primary_by": None, "resumes": False}
+            plan |= {"reboots": False, "warnings": []}
             return 200, {"refused": None, **plan, **status.get("readiness", {"checks": []})}
         if self.wait.is_refused_meanwhile and status is self.during:
             return 409, {"ok": False, "message": "the daemon is busy"}

@@ -147,6 +147,9 @@ BECOME = "become"
 NO_HOST_PROGRAM = "no_host_program"
 """Failure code: the SSH login worked, but the host's shell did not find the command to run."""
 
+OUTDATED_HOST_PROGRAM = "outdated_host_program"
+"""Failure code: the installed host program is from a release that this one does not support."""
+
 HOST_PROGRAM = "host_program"
 """Failure code: failoverd's program on the host refused an SSH call.
 
@@ -403,7 +406,7 @@ class GateState(enum.StrEnum):
     """The state of a node's start gate, the script that can keep a primary from starting."""
 
     UNSUPPORTED = ""
-    """failoverd's program on the host is too old to support start gates and server restarts."""
+    """Only the journals of older releases contain this value."""
     NONE = "none"
     """No start gate script is installed for this data directory."""
     OPEN = "open"
@@ -439,7 +442,7 @@ class HostFacts:
     dead_man: str = ""
     """The status of the host's dead-man switch, or "" if none was armed since the host booted.
 
-    The values are `armed`, `disarmed` and `fired`. An older host program also reports `claimed`.
+    The values are `armed`, `disarmed` and `fired`.
     """
     other_manager: str = ""
     """Another failover manager on the host, such as Patroni. failoverd then only observes."""
@@ -456,10 +459,7 @@ class HostFacts:
     last_error: str = stored("", added=True)
     """The last FATAL or PANIC in the log of a server that is down or does not stream."""
     recorded_timeline: Timeline | None = stored(None, added=True)
-    """The timeline in the host's record of the confirmed primary, or 0 if it has no record.
-
-    It is None if the host program is too old to keep a record or a lease.
-    """
+    """The timeline in the host's record of the confirmed primary, or 0 if it has no record."""
     free_bytes: int | None = stored(None, added=True)
     """The least free space for the data, the WAL or a tablespace, if it was asked for."""
     full_directory: str = stored("", added=True)
@@ -476,10 +476,7 @@ class HostFacts:
     is_responder_open: bool | None = stored(None, added=True)
     """Whether the responder lets a primary pass its check, or None without a responder."""
     wal_timeline: Timeline | None = stored(None, added=True)
-    """The timeline of a standby's newest WAL file, or 0 if the server is not a standby.
-
-    It is None if the host program is too old to promote a standby from an earlier timeline.
-    """
+    """The timeline of a standby's newest WAL file, or 0 if the server is not a standby."""
     wal_history: TimelineHistory = stored((), added=True)
     """The history of `wal_timeline`. It is empty if there is no such file."""
     is_half_overwritten: bool = stored(False, added=True)
@@ -489,10 +486,7 @@ class HostFacts:
     outdated: frozenset[Derived] = stored(frozenset[Derived](), added=True)
     """What failoverd has derived there and must refresh. Only a routine probe looks for it."""
     is_epoch_owned: bool | None = stored(None, added=True)
-    """Whether the host accepts `epoch` from one daemon only.
-
-    It is None if the host program is too old to let a daemon claim epoch 0.
-    """
+    """Whether the host accepts `epoch` from one daemon only."""
     logins_wait: bool = stored(False, added=True)
     """Whether a process title shows a login that waits for a lock."""
     lock_wait: LockWait | None = stored(None, added=True)

@@ -22,8 +22,7 @@ show the marker after it was frozen. The watcher does that in these cases:
 
 A watcher that has died enforces nothing. The proof therefore needs one of three kinds of evidence
 that it ran: systemd supervises it, this process got an acknowledgment in the last 50 s, or the
-witnesses have replayed a temporary view that its session holds. The switch of an older host program
-is proved by the last two as well. It has no slots, and disarms itself only after HOLD_S.
+witnesses have replayed a temporary view that its session holds.
 
 All timestamps here use a clock that keeps running during suspend (CLOCK_BOOTTIME). Renewals are
 kept only in memory (daemon/dead_man_renewal.py).
@@ -57,8 +56,7 @@ UNWATCHED_LIMIT_S = 2.5
 FIRES_WITHIN_S = 3.0
 """How long after its TTL the dead-man switch has stopped an isolated primary.
 
-That is 2 s by which a renewal outlasts the TTL, and 1 s to kill the server. The switch of an older
-host program needs the same time after the last standby has answered.
+That is 2 s by which a renewal outlasts the TTL, and 1 s to kill the server.
 """
 
 # host_program/program.py writes the next five times into the watcher's script. Changing one changes
@@ -105,8 +103,6 @@ FROZEN_WITHIN_S = 5.0
 That is done while the fencing methods that come before the dead-man switch are being tried.
 """
 
-ASKS_BYTES_S = 1024.0
-"""The WAL in bytes per second that the switch of an older host program writes while it polls."""
 
 FIRED = "fired"
 """The status that a host reports after the switch has stopped its server."""
@@ -163,8 +159,6 @@ def expires_at(arming: Arming, renewed: Instant, frozen: Mapping[NodeName, Insta
     `frozen` maps every witness to a time by which it was frozen.
     """
     frozen_at = max(frozen[name] for name in arming.standbys)
-    if not arming.lease:
-        return Instant(max(renewed + arming.ttl_s, frozen_at) + FIRES_WITHIN_S)
     vouched_until = frozen_at + LONGEST_WITNESS_GRANT_S
     granted_until = max(renewed + arming.ttl_s + RENEWAL_SLACK_S, vouched_until)
     return Instant(granted_until + EXPIRY_MARGIN_S)
@@ -264,7 +258,7 @@ class Arming:
     The earlier process cannot have renewed the switch after this time.
     """
     lease: bool = stored(False, added=True)
-    """Whether the host keeps a lease, with marker slots. An older host program does not."""
+    """False in the record of an older release's switch, which never proves a fence."""
     supervised: bool = stored(False, added=True)
     """Whether the server cannot run without the watcher, even after a restart or a reboot."""
     refused: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
@@ -282,7 +276,7 @@ class Arming:
     @property
     def can_prove(self) -> bool:
         """Return whether this dead-man switch can be used to prove that its server has stopped."""
-        return self.phase in (Phase.ARMED, Phase.INHERITED)
+        return self.lease and self.phase in (Phase.ARMED, Phase.INHERITED)
 
 
 def after_request(renewals: Renewals, stamped_at: Instant) -> Renewals:

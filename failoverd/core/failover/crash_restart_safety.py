@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from failoverd.core.diagnosis.diagnosis import SHUT_DOWN
 from failoverd.core.diagnosis.restored_primary import UNFLUSHED_BYTES
 from failoverd.core.diagnosis.restores import highest_flushed
-from failoverd.core.facts.cluster import GateState, Guard, HostFacts, NodeReport, Outcome
+from failoverd.core.facts.cluster import Guard, HostFacts, NodeReport, Outcome
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.facts.values import Lsn, NodeName
 from failoverd.core.failover.kept_wal import observed_keeper
@@ -297,8 +297,6 @@ def _why_not_allowed(machine: Machine, node: NodeName, policy: Policy, *, reques
         return "failover.restart is false, which turns automatic restarts off"
     if facts is None:
         return f"the host of {node} has not responded"
-    if facts.start_gate is GateState.UNSUPPORTED:
-        return f"the host program of {node} is too old to restart it"
     if node in machine.memory.maintenance:
         return f"{node} is in maintenance"
     if node in machine.powering_off:

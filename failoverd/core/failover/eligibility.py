@@ -16,7 +16,7 @@ from failoverd.core.diagnosis.starting_standby import is_replaying_own_wal
 from failoverd.core.facts.cluster import ClusterView, NodeReport, Outcome, ServerFacts
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.evidence import Frozen
-from failoverd.core.facts.values import Lsn, NodeName, Timeline
+from failoverd.core.facts.values import Lsn, NodeName
 
 
 def eligible_position(
@@ -43,7 +43,9 @@ def eligible_position(
         return "is shutting down"
     detached = None if frozen is None else frozen.get(report.name)
     timeline = own_timeline(report, memory, detached)
-    unfit = why_ineligible(server, memory) or _why_timeline_unfit(timeline, report, memory)
+    unfit = why_ineligible(server, memory)
+    if unfit is None and not timeline:
+        unfit = "has not shown its timeline, because its host does not respond"
     if unfit is None and not (salvaged and timeline == memory.timeline):
         unfit = _why_position_unknown(server, report, memory)
     if unfit is not None:
@@ -126,19 +128,6 @@ def stays_read_only(name: NodeName, view: ClusterView, memory: Memory) -> bool:
         for node in (name, memory.primary or name)
     )
     return standby is not None and standby.stays_read_only and not (primary and primary.read_only)
-
-
-def _why_timeline_unfit(timeline: Timeline, report: NodeReport, memory: Memory) -> str | None:
-    """Return why the standby could not be given a timeline above the primary's, or None."""
-    facts = report.host.facts
-    if not timeline:
-        return "has not shown its timeline, because its host does not respond"
-    if timeline < memory.timeline and facts is not None and facts.wal_timeline is None:
-        return (
-            f"is on timeline {timeline}, and its host program is too old to promote it past"
-            f" timeline {memory.timeline} (to update that: failoverd setup)"
-        )
-    return None
 
 
 def why_it_would_stop(server: ServerFacts, memory: Memory) -> str | None:

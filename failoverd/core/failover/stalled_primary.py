@@ -96,7 +96,7 @@ def leaves_lease_to_watcher(machine: Machine, policy: Policy) -> bool:
     arming, state = machine.dead_man, machine.state
     if machine.memory.commit_stall is None or not isinstance(state, Suspect):
         return False
-    if arming is None or not (arming.lease and arming.can_prove):
+    if arming is None or not arming.can_prove:
         return False
     report = machine.primary_report
     if policy.max_commit_stall_s is None or report.host.local_socket.outcome in SPOKE:

@@ -49,7 +49,7 @@ class ResponderReply(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Neighbors:
-    """The defaults also apply if the host program is too old to report these facts."""
+    """What other programs on a host would do to the cluster."""
 
     needrestart: Needrestart = Needrestart.ABSENT
     has_firewalld: bool = False

@@ -40,14 +40,11 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
     gate = host.start_gate
     if gate is None:
         return not_known("the node's host did not report the state of the start gate")
-    if gate.is_attached and (gate.lacks_watcher or not gate.is_current):
-        problem = "the watcher's unit is not running, or would not be started again"
-        if not gate.is_current:
-            problem = "the start gate or the host program is from an older release"
-        concern = decisions.GATE_INCOMPLETE if gate.is_current else decisions.NO_GATE
+    if gate.is_attached and gate.lacks_watcher:
         return warns(
-            concern,
-            f"{problem}, so as the primary this node may be unable to start without failoverd",
+            decisions.GATE_INCOMPLETE,
+            "the watcher's unit is not running, or would not be started again, so as the primary"
+            " this node may be unable to start without failoverd",
             here(INSTALL_GATE, "this restarts no server"),
         )
     if gate.is_attached and gate.lacks_shutdown_unit:
@@ -77,13 +74,6 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
         INSTALL_GATE,
         "this asks for confirmation; see docs/dead-man.md for the costs",
     )
-    if gate == GateStatus():
-        return _missing_gate(
-            survey,
-            "the host program is too old to restart the server or to"
-            f" keep it from starting: {_RISK}",
-            install,
-        )
     message = f"{gate.problem}: {_RISK}"
     arguments = survey.found.run_by.get(node, {})
     if gate.state == "none" and host.user == "root" and not arguments.get("state_dir"):

@@ -44,14 +44,9 @@ def rehearsal_of(survey: Survey, node: NodeName) -> NodeRehearsal | Check:
     host, rehearsal = survey.found.hosts.get(node), survey.found.rehearsals.get(node)
     if host is None:
         return not_known("the node's host did not respond over SSH")
-    if not host.knows_rehearsal:
-        return TOO_OLD
     if host.local_sql or not host.owns_data:
         return not_known("failoverd cannot query the server on its host")
     return rehearsal or unfinished("the node's host has not completed this test")
-
-
-TOO_OLD = not_known("the host program is too old for this test; failoverd setup updates it")
 
 
 def settings_writable(survey: Survey, node: NodeName) -> Check | None:
@@ -424,4 +419,4 @@ ROWS: tuple[Row, ...] = (
 
 NAMES = frozenset(row.judge.__name__ for row in ROWS)
 OF_OTHER_ROLE = frozenset({"other_role", "archiver", "certificate"})
-"""Further checks that use rehearsals. They stay unknown with an older host program."""
+"""Further checks that use rehearsals."""

@@ -8,7 +8,7 @@ from functools import partial
 from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness import decisions
 from failoverd.core.readiness.fixes import as_postgres, as_root, psql
-from failoverd.core.readiness.rehearsal_checks import TOO_OLD, rehearsal_of, would_hang_without
+from failoverd.core.readiness.rehearsal_checks import rehearsal_of, would_hang_without
 from failoverd.core.readiness.rehearsal_results import RoleFacts
 from failoverd.core.readiness.survey import (
     Check,
@@ -18,6 +18,7 @@ from failoverd.core.readiness.survey import (
     combined,
     fails,
     passes,
+    unfinished,
     warns,
 )
 from failoverd.text import listed, shell_word
@@ -43,7 +44,7 @@ def other_role(survey: Survey, node: NodeName) -> Check | None:
     if isinstance(rehearsal, Check):
         return rehearsal
     if rehearsal.role is None:
-        return TOO_OLD
+        return unfinished("the node's host has not completed this test")
     is_standby, directory = rehearsal.in_recovery, rehearsal.data_dir
     problems = [
         *_directory_problems(node, rehearsal.role, directory, is_standby=is_standby),

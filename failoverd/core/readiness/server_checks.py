@@ -14,7 +14,7 @@ from failoverd.core.readiness.certificate_checks import CERTIFICATE_WARN_S
 from failoverd.core.readiness.concerns import Concern
 from failoverd.core.readiness.difference_checks import harmful_differences, report
 from failoverd.core.readiness.fixes import RELOAD, alter_system, as_postgres, here, psql
-from failoverd.core.readiness.rehearsal_checks import TOO_OLD, rehearsal_of
+from failoverd.core.readiness.rehearsal_checks import rehearsal_of
 from failoverd.core.readiness.survey import (
     Check,
     OfServer,
@@ -24,6 +24,7 @@ from failoverd.core.readiness.survey import (
     combined,
     fails,
     passes,
+    unfinished,
     warns,
 )
 from failoverd.text import span, sql_identifier, visible
@@ -316,7 +317,7 @@ def _archiver_of_standby(survey: Survey, node: NodeName) -> Check | None:
     if isinstance(rehearsal, Check):
         return rehearsal
     if rehearsal.role is None:
-        return TOO_OLD
+        return unfinished("the node's host has not completed this test")
     if not rehearsal.archive_problem:
         return passes("no problem was found with this standby's archive_command")
     return warns(

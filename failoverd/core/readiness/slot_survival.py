@@ -91,9 +91,6 @@ def _obstacle_to_restart(
     node: NodeName, found: Findings, memory: Memory, slot_count: int
 ) -> Obstacle | None:
     """Return why a standby could not be restarted with copies of the primary's slots."""
-    outdated = {name for name, host in found.hosts.items() if not host.can_copy_slots}
-    if node in outdated or memory.primary in outdated:
-        return Obstacle.OLD_PROGRAM
     if node in found.rehearsals and found.rehearsals[node].start_problems:
         return Obstacle.NO_RESTART
     differences = found.comparisons[node].differences if node in found.comparisons else ()
@@ -234,7 +231,6 @@ def _fix(obstacle: Obstacle, slot: Slot, node: NodeName, primary: NodeName) -> F
         ),
         Obstacle.NO_RESTART: here("failoverd check", f"see the check server_start of {node}"),
         Obstacle.NO_ROOM: here(f"failoverd diff {shell_word(node)}", "then raise that setting"),
-        Obstacle.OLD_PROGRAM: here("failoverd setup", "this updates the host program"),
     }[obstacle]
 
 

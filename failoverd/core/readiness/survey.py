@@ -185,8 +185,6 @@ class GateStatus:
     """Whether the unit or script that starts the server runs the gate."""
     problem: str = ""
     """Why the server's unit or start script does not run the start gate, or "" if it does."""
-    is_current: bool = True
-    """Whether the gate and the host program can start the primary without the daemon."""
     lacks_watcher: bool = False
     """Whether systemd starts the server, but does not run the watcher's unit."""
     lacks_shutdown_unit: bool = False
@@ -288,20 +286,10 @@ class HostReadiness:
     address_secondary: bool = False
     """Whether the node's address is a secondary address of its interface, like a virtual IP."""
     neighbors: Neighbors = NO_NEIGHBORS
-    knows_rehearsal: bool = True
-    """False if the installed host program is too old to rehearse the steps of a failover."""
     program_outdated: bool = False
     """Whether the installed host program is from another release."""
     stale_settings: tuple[str, ...] = ()
     """The arguments for which that program uses its installed value, not the configured one."""
-    can_describe: bool = False
-    """Whether failoverd's program on the host is new enough to report settings and files.
-
-    They are needed to compare the node with the primary.
-    """
-    can_list_relations: bool = False
-    """Whether that program can also report the sizes of tables and indexes."""
-    can_copy_slots: bool = True
     login_s: float = 0.0
     """The seconds that the network and the login shell add to each SSH command on this host."""
     clock_ahead_s: float = 0.0

@@ -14,7 +14,6 @@ from failoverd.core.facts.values import Epoch, Instant, NodeName, Now, in_second
 from failoverd.core.failover.dead_man_fence import is_same_server_run
 from failoverd.core.policy import DeadManPolicy, Policy
 from failoverd.core.reconcile.dead_man_conditions import (
-    keeps_lease,
     too_slow_text,
     wanted_standbys,
     why_disarm,
@@ -44,9 +43,6 @@ SLOW_RETRY_S = 60.0
 
 ASK_REFUSED_AGAIN_S = 300.0
 """How long a standby that did not answer the primary's host is left out of the witnesses."""
-
-MAX_DISARM_ATTEMPTS = 10
-"""After this many failed attempts, the switch of an older host program has ended by itself."""
 
 
 def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) -> Machine:
@@ -136,9 +132,7 @@ def _confirmed(arming: Arming, armed: results.DeadManArmed, now: Now) -> Arming:
 
 def _ends_disarming(machine: Machine, arming: Arming, failed: results.EffectFailed) -> bool:
     """Return whether to give up disarming. Until then, the daemon keeps renewing the lease."""
-    if failed.reason in (FIRED, results.STALE_EPOCH) or arming.node != machine.memory.primary:
-        return True
-    return not arming.lease and arming.failed + 1 >= MAX_DISARM_ATTEMPTS
+    return failed.reason in (FIRED, results.STALE_EPOCH) or arming.node != machine.memory.primary
 
 
 def disarm_dead_man(machine: Machine, why: str) -> Machine:
@@ -179,7 +173,7 @@ def _has_left_keeper(arming: Arming, policy: Policy) -> bool:
 
 def _unmarked_witness(machine: Machine, arming: Arming) -> NodeName | None:
     """Return a witness that was seen without the lease's marker, which may have been released."""
-    for name in sorted(arming.standbys) if arming.lease and arming.can_prove else ():
+    for name in sorted(arming.standbys) if arming.can_prove else ():
         server = machine.view.server(name)
         if (
             server is not None
@@ -238,7 +232,7 @@ def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: 
     if arming.phase is Phase.INHERITED:
         return replace(machine, dead_man=replace(arming, phase=Phase.ARMED, name=arming.marker))
     asked = arming.standbys | arming.refused
-    if arming.lease and arming.can_prove and not isinstance(wanted, str) and wanted > asked:
+    if arming.can_prove and not isinstance(wanted, str) and wanted > asked:
         return _request_arming(machine, wanted, dead_man, policy)
     if wanted in (arming.standbys, asked):
         return replace(machine, dead_man_unlike_since=None)
@@ -249,9 +243,7 @@ def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: 
         return disarm_dead_man(machine, wanted)
     if since is None and not in_maintenance:
         return replace(machine, dead_man_unlike_since=now.monotonic)
-    delay_s = (
-        DROP_WITNESS_AFTER_S if arming.lease and not isinstance(wanted, str) else REARM_DELAY_S
-    )
+    delay_s = DROP_WITNESS_AFTER_S if not isinstance(wanted, str) else REARM_DELAY_S
     if since is not None and now.monotonic - since < delay_s and not in_maintenance:
         return machine
     if isinstance(wanted, str):
@@ -313,7 +305,7 @@ def _request_arming(
     arming = replace(
         arming,
         gated=_is_gated(machine),
-        lease=keeps_lease(machine),
+        lease=True,
         keeper_host=policy.keeper_host,
     )
     return request_anew(machine, arming)

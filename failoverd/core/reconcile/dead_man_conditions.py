@@ -8,7 +8,6 @@ during a pause.
 from __future__ import annotations
 
 import math
-from collections import Counter
 
 from failoverd.core.diagnosis.diagnosis import GONE
 from failoverd.core.diagnosis.streaming import streams_on
@@ -40,8 +39,6 @@ def standbys_to_name(
 
     One that is shutting down may still answer, but would refuse the watcher's login.
     """
-    if not keeps_lease(machine):
-        return _standbys_to_poll(machine, dead_man, policy)
     return frozenset(
         name
         for name in machine.standbys(policy)
@@ -49,46 +46,6 @@ def standbys_to_name(
         and machine.view.report(name).is_standby
         and not machine.view.report(name).is_shutting_down
         and name not in {*machine.memory.maintenance, *machine.saved}
-    )
-
-
-def keeps_lease(machine: Machine) -> bool:
-    facts = machine.primary_report.host.facts
-    if facts is None:
-        return machine.primary_record is not None
-    return facts.recorded_timeline is not None
-
-
-def _standbys_to_poll(
-    machine: Machine, dead_man: DeadManPolicy, policy: Policy
-) -> frozenset[NodeName]:
-    """Return the streaming standbys, which the switch of an older host program polls.
-
-    A standby is excluded if another client uses the same application name. That client could keep
-    the dead-man switch from firing, and it cannot be detached.
-    """
-    server = machine.primary_report.server
-    if server is None:
-        return frozenset()
-    streaming = {sender.application_name for sender in server.senders if sender.streams}
-    application_names: dict[NodeName, str] = {}
-    for name, node in policy.nodes.items():
-        selected = not node.never if dead_man.standbys is None else name in dead_man.standbys
-        application_name = machine.memory.name_on_primary(name)
-        recovering = machine.view.report(name).is_standby
-        excluded = machine.kept_out(name) or name in {
-            *machine.memory.maintenance,
-            *machine.memory.forked,
-        }
-        if selected and recovering and application_name in streaming and not excluded:
-            application_names[name] = application_name
-    application_names.pop(machine.primary_report.name, None)
-    senders_by_name = Counter(sender.application_name for sender in server.senders)
-    nodes_by_name = Counter(application_names.values())
-    return frozenset(
-        name
-        for name, application_name in application_names.items()
-        if senders_by_name[application_name] <= nodes_by_name[application_name]
     )
 
 
@@ -115,14 +72,13 @@ def wanted_standbys(
         return too_much
     if without_disk.candidate is None:
         return without_disk.sentence
-    missing = _NO_WITNESS if keeps_lease(machine) else _NO_STANDBY
-    return standbys_to_name(machine, dead_man, policy) or missing
+    return standbys_to_name(machine, dead_man, policy) or "the switch has no standby to rely on"
 
 
 def lacks_required_gate(primary: NodeReport, policy: Policy) -> bool:
     """Return whether the switch needs a start gate, and the primary's host was seen without one."""
     facts = primary.host.facts
-    is_absent = facts is not None and facts.start_gate in (GateState.NONE, GateState.UNSUPPORTED)
+    is_absent = facts is not None and facts.start_gate is GateState.NONE
     return is_absent and policy.dead_man is not None and policy.dead_man.needs_gate
 
 
@@ -194,10 +150,6 @@ def lost_until_it_ends(machine: Machine, policy: Policy, election: Election | No
     return election.loss.lost_bytes + int(machine.memory.peak_wal_rate * ends_within_s)
 
 
-_NO_WITNESS = "the switch has no standby to rely on"
-_NO_STANDBY = "no standby with a unique application_name is streaming from the primary"
-
-
 def why_disarm(machine: Machine, policy: Policy) -> str:
     primary = machine.memory.primary
     if policy.dead_man is None:
@@ -221,9 +173,7 @@ def why_disarm(machine: Machine, policy: Policy) -> str:
         case Fencing(mode=StopMode.FAST, incident=incident) if not incident.is_host_shutdown:
             # A host that is shutting down may vanish first, which leaves only the switch as proof.
             return f"{primary} is being shut down deliberately"
-        case Reverting(restart=restarts) if restarts or not (
-            machine.dead_man and machine.dead_man.lease
-        ):
+        case Reverting(restart=restarts) if restarts:
             return "a failover is being undone"
         case Blocked(returns_to=None) if not _must_keep_marked_switch(machine):
             return "no standby would take over now"
@@ -240,7 +190,7 @@ def why_disarm(machine: Machine, policy: Policy) -> str:
 def _holds_shutdown_open(machine: Machine) -> bool:
     """Return whether the primary's shutdown waits only for failoverd, and the watcher stays.
 
-    The watcher of an older host program ends its session only when the switch is disarmed.
+    A watcher that has missed the shutdown ends its session when the switch is disarmed.
     """
     since, server = machine.memory.drained_since, machine.view.server(machine.memory.primary)
     if since is None or server is None:

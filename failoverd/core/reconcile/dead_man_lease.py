@@ -57,7 +57,7 @@ def arming_to_renew(machine: Machine) -> Arming | None:
     match machine.state:
         case Reverting() | Fencing(mode=StopMode.FAST):
             return arming
-        case Blocked(returns_to=Fencing()) if arming.lease and machine.primary_report.heard:
+        case Blocked(returns_to=Fencing()) if machine.primary_report.heard:
             return arming
         case _:
             return None if machine.in_procedure else arming
@@ -70,7 +70,7 @@ def skips_renewals(machine: Machine, policy: Policy) -> bool:
     its journal decides nothing.
     """
     arming = machine.dead_man
-    if arming is None or not arming.lease:
+    if arming is None:
         return False
     report = machine.view.report(arming.node)
     is_down = not report.heard and report.host.facts is not None and not report.host.facts.processes
@@ -89,8 +89,7 @@ def is_worth_holding(arming: Arming, machine: Machine, now: Now, policy: Policy)
     stopped, or if no failover would follow.
     """
     return (
-        arming.lease
-        and arming.can_prove
+        arming.can_prove
         and bool(arming.marker)
         and arming.standbys.isdisjoint(machine.memory.maintenance)
         and not any(blocking_rules(machine, now, policy))

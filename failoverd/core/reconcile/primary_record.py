@@ -35,8 +35,8 @@ def update_primary_record(machine: Machine, policy: Policy) -> Machine:
     report = machine.view.report(node)
     facts, peers = report.host.facts, frozenset(policy.nodes) - {node}
     # Right after a promotion no probe is valid yet, and load balancers are waiting for the record.
-    is_supported = facts.recorded_timeline is not None if facts else old is not None
-    if not is_supported or not (node in machine.gates or policy.has_switch(is_gated=False)):
+    is_known = facts is not None or old is not None
+    if not is_known or not (node in machine.gates or policy.has_switch(is_gated=False)):
         return machine
     is_allowed = policy.restart and mode_of(machine, policy) is Mode.AUTOMATIC
     restarts = is_allowed and bool(peers) and node in machine.gates

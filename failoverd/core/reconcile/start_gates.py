@@ -109,7 +109,7 @@ def _next_gate(machine: Machine, node: NodeName, now: Now, policy: Policy) -> Ga
     was_watched = gate is not None and (gate.since > 0 or Safeguard.STATE in gate.missing)
     if seen is GateState.NONE and was_watched and is_same_cluster:
         return gate  # To remove a gate deliberately, the operator stops failoverd first.
-    if seen in (GateState.NONE, GateState.UNSUPPORTED) or (seen is None and gate is None):
+    if seen is GateState.NONE or (seen is None and gate is None):
         return None
     is_open = gate is not None and not gate.closed and seen is not GateState.CLOSED
     closed = not _may_be_open(machine, node, policy, is_open=is_open)

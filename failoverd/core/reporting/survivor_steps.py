@@ -12,6 +12,7 @@ from failoverd.core.diagnosis.starting_standby import (
     start_obstacle,
 )
 from failoverd.core.facts.cluster import (
+    OUTDATED_HOST_PROGRAM,
     SILENT,
     ControlState,
     HostFacts,
@@ -21,7 +22,7 @@ from failoverd.core.facts.cluster import (
     Outcome,
     ServerFacts,
 )
-from failoverd.core.facts.values import Lsn, NodeName, SystemIdentifier, Timeline
+from failoverd.core.facts.values import Lsn, NodeName, SystemIdentifier
 from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.failover.eligibility import postmaster_suspended, why_it_would_stop
 from failoverd.core.reporting.next_steps import Action, NextStep
@@ -30,7 +31,7 @@ from failoverd.core.state import events
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase
-from failoverd.text import capital, on_one_line, shell_word, shortened
+from failoverd.text import capital, on_one_line, shortened
 
 FULL_DISK_BYTES = 16 << 20
 """With less free space than a default WAL segment, a full disk explains a failed start."""
@@ -83,6 +84,10 @@ def repair_ssh(plan: StepPlan, node: NodeName, alternative: str = "") -> StepPla
         summary = f"If {node} stays slow, check its load, its disks and the path to its SSH port."
         step = NextStep(Action.REPAIR_ACCESS, summary, node)
         return plan.waiting(obstacle) if plan.may_wait else plan.then(obstacle, step)
+    if look.code == OUTDATED_HOST_PROGRAM:
+        summary = f"Update the scripts on {node}."
+        step = NextStep(Action.COMMAND, summary, node, "failoverd setup")
+        return plan.then(f"the host program of {node} is too old", step)
     summary = f"Repair failoverd's SSH access to {node}. `failoverd check` shows how."
     if look.outcome in SILENT:
         summary = f"Unless {node} is booting, repair its SSH server or the network path to it."
@@ -120,7 +125,7 @@ def made_fit(plan: StepPlan, node: NodeName) -> StepPlan | None:
         reached = HostReport(Look(Outcome.OK, report.began_at, report.began_at))
         tried = plan.machine.primary_report.fresh  # From there, the primary is just as silent.
         plan = repair_ssh(plan, node).expecting(replace(report, host=reached, reach_primary=tried))
-    running = _running(_updated(_released(plan, node), node), node)
+    running = _running(_released(plan, node), node)
     return running and _promotable(running, node)
 
 
@@ -137,23 +142,6 @@ def _released(plan: StepPlan, node: NodeName) -> StepPlan:
         plan = plan.then(f"{node} has priority: never", step)
         plan = replace(plan, policy=replace(plan.policy, nodes=nodes))
     return plan
-
-
-def _updated(plan: StepPlan, node: NodeName) -> StepPlan:
-    """Add `setup` if the node is on an earlier timeline, from which its host cannot promote it."""
-    report, memory = plan.machine.view.report(node), plan.machine.memory
-    facts = report.host.facts
-    if facts is None or facts.wal_timeline is not None:
-        return plan
-    if own_timeline(report, memory) >= memory.timeline:
-        return plan
-    summary = f"Update the scripts on {node}."
-    by_hand = f"failoverd host-program {shell_word(node)}"
-    detail = f"If you installed the host program by hand, replace it with the output of: {by_hand}"
-    step = NextStep(Action.COMMAND, summary, node, "failoverd setup", detail=detail)
-    host = replace(report.host, facts=replace(facts, wal_timeline=Timeline(0)))
-    obstacle = f"the host program of {node} is too old"
-    return plan.then(obstacle, step).expecting(replace(report, host=host))
 
 
 def _running(plan: StepPlan, node: NodeName) -> StepPlan | None:

@@ -218,7 +218,7 @@ def _can_switch_prove(machine: Machine) -> bool:
     if arming is None or not arming.can_prove:
         return False
     # The watcher may have released the lease while no daemon ran.
-    is_doubtful = arming.lease and arming.phase is Phase.INHERITED
+    is_doubtful = arming.phase is Phase.INHERITED
     return all(
         server and server.in_recovery and (arming.names & server.markers or not is_doubtful)
         for server in map(machine.view.server, arming.standbys)

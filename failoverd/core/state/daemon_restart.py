@@ -179,7 +179,7 @@ def _restored_dead_man(machine: Machine, now: Instant) -> Arming | None:
     arming = machine.dead_man
     if arming is None:
         return None
-    if arming.marker:
+    if arming.marker and arming.lease:
         return replace(arming, phase=Phase.INHERITED, inherited_at=now, since=Instant(0.0))
     phase = Phase.DISARMING if arming.phase is Phase.DISARMING else Phase.ASKED
-    return replace(arming, phase=phase, failed=0, armed_for=None, why="")
+    return replace(arming, phase=phase, failed=0, armed_for=None, why="", marker="")

@@ -14,30 +14,20 @@ def with_epoch(machine: Machine) -> Machine:
     """
     if machine.has_epoch:
         return machine
-    is_behind = machine.memory.highest_epoch or True in _epoch_ownership(machine)
+    hosts = (report.host.facts for report in machine.view.nodes.values())
+    is_behind = machine.memory.highest_epoch or any(f and f.is_epoch_owned for f in hosts)
     return replace(machine, epoch=machine.next_epoch) if is_behind else machine
 
 
 def with_owned_epoch(machine: Machine) -> Machine:
     """Set an epoch that the hosts accept from no other daemon.
 
-    A new cluster claims epoch 0, so that its first failover is incident 1. An older host program
-    cannot store that claim, so the daemon then takes epoch 1.
+    A new cluster claims epoch 0, so that its first failover is incident 1.
     """
     machine = with_epoch(machine)
-    if machine.epoch:
-        return machine
-    if None in _epoch_ownership(machine):
-        return replace(machine, epoch=machine.next_epoch)
-    if machine.has_epoch:
+    if machine.epoch or machine.has_epoch:
         return machine
     return replace(machine, memory=replace(machine.memory, claims_epoch_zero=True))
-
-
-def _epoch_ownership(machine: Machine) -> set[bool | None]:
-    """Return the values of `is_epoch_owned` among the hosts that have answered."""
-    hosts = (report.host.facts for report in machine.view.nodes.values())
-    return {facts.is_epoch_owned for facts in hosts if facts is not None}
 
 
 def with_hosts_epoch(machine: Machine) -> Machine:

@@ -215,7 +215,7 @@ class DeadManArmed:
     marked: bool = stored(False, added=True)
     """Whether another daemon process may rely on the switch."""
     witnesses: frozenset[NodeName] | None = stored(None, added=True)
-    """The standbys that vouched and got the marker, or None from an older host program."""
+    """The standbys that vouched and got the marker. Older journals can have None."""
     supervised: bool = stored(False, added=True)
 
 

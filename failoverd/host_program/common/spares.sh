@@ -74,14 +74,7 @@ unwritten() {
 # and as `full_directory` otherwise.
 say_full_directories() {
 	find_host_state
-	# The start gate of an earlier release cannot use them.
-	usable_spares=$STATE_SPARES
-	set +f
-	for closed_gate in "$HOST_STATE"/gate/*"$DATA/closed"; do
-		[ ! -e "$closed_gate" ] || [ -e "${closed_gate%/*}/knows_spares" ] || usable_spares=0
-	done
-	set -f
-	say_if_full "$HOST_STATE" spares "$usable_spares" "$STATE_SPARES_NEEDED"
+	say_if_full "$HOST_STATE" spares "$STATE_SPARES" "$STATE_SPARES_NEEDED"
 	say_if_full "$DATA" "$DATA_SPARES_NAME" "$DATA_SPARES" "$DATA_SPARES_NEEDED"
 }
 

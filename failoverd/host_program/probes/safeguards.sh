@@ -15,7 +15,7 @@ check_start_path() {
 	[ "$GATE_STATE" != none ] && [ -n "$UNIT" ] && [ -z "$FD_start_command" ] || return 0
 	find_lease
 	watcher_runs || WATCHER_UNIT=no
-	[ "$WATCHER_UNIT" = yes ] || ! gate_knows_lease || UNITS_SUM=0
+	[ "$WATCHER_UNIT" = yes ] || UNITS_SUM=0
 	name_watcher_unit
 	sum_unit_files
 	[ "$SUM" != "${UNITS_SUM-}" ] || return 0
@@ -102,7 +102,6 @@ unit_files_call_gate() {
 }
 
 check_watcher_unit() {
-	gate_knows_lease || return 0
 	watcher_unit_restarts
 	case $? in 0) ;; 1) MISSING="$MISSING watcher" ;; *) return 1 ;; esac
 }

@@ -130,7 +130,6 @@ verb_rejoin_start() {
 	find_work
 	! rejoin_runs || already_running
 	read_rejoin
-	finish_swap
 	find_destination
 	take_lock
 	check_expiry
@@ -200,13 +199,6 @@ already_running() {
 	read_rejoin
 	say_rejoin yes
 	finish 0 running ""
-}
-
-# Earlier releases replaced the data directory with two renames. Complete that if it was interrupted
-# between them: the old data directory has been moved away and the copy is complete.
-finish_swap() {
-	{ [ "$PHASE" = swapping ] && [ ! -e "$PLACE" ] && [ -f "$WORK/new/PG_VERSION" ]; } || return 0
-	{ mv "$WORK/new" "$PLACE" && sync "$WORK" "${WORK%/*}"; } || cannot "the copy in $WORK/new cannot be moved into place"
 }
 
 make_work() {

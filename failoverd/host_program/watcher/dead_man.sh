@@ -98,7 +98,7 @@ choose_lease_mode() {
 	LEASE_MODE=bare
 	[ "$GATE_STATE" = closed ] && is_gate_attached || return 0
 	LEASE_MODE=gated
-	! is_watcher_supervised || ! gate_knows_lease || LEASE_MODE=supervised
+	! is_watcher_supervised || LEASE_MODE=supervised
 }
 
 arm_lease() {
@@ -120,7 +120,6 @@ arm_lease() {
 		not_done not_armed "the dead-man switch is not working: $problem"
 	}
 	refuse_if_disarmed_since
-	disarm_older_release
 }
 
 refuse_if_disarmed_since() {
@@ -150,14 +149,6 @@ watches_in_session() {
 	*) WHY_NOT='its watcher has not loaded the lease' ;;
 	esac
 	return 1
-}
-
-# Disarm a watcher that an older host program started. Nothing renews it after an upgrade.
-disarm_older_release() {
-	for place in /dev/shm "/run/user/$ME" "$HOST_STATE"; do
-		older=$place/failoverd-dead-man.$ME/$FD_system_identifier.$FD_port
-		{ IFS='=' read -r _ older_id <"$older/arming" && true >>"$older/claim.$older_id"; } 2>/dev/null || :
-	done
 }
 
 # Renew whichever lease is armed. The reply names it, and is a failure if the watcher is not working.
@@ -213,7 +204,6 @@ verb_dead_man_disarm() {
 	await_watcher || not_done not_disarmed "the watcher's state cannot be read"
 	refuse_older_epoch "$WATCHER_EPOCH"
 	[ -z "$RUN" ] || echo "$BOOT_ID $NOW" 2>/dev/null >"$RUN/disarmed" # for a request to arm that is still running
-	disarm_older_release
 	release_lease || not_done not_disarmed "the watcher did not confirm the release"
 	finish 0 disarmed ""
 }
@@ -241,8 +231,7 @@ name_switch_state() {
 	esac
 }
 
-# Add the switch's state to a `status` reply. The watcher of an older release left a guard when it
-# fired.
+# Add the switch's state to a `status` reply. Without a start gate, it leaves a guard when it fires.
 say_dead_man() {
 	read_watcher || :
 	name_switch_state

@@ -12,9 +12,6 @@ read_gate() {
 	[ ! -e "$GATE/closed" ] || [ -e "$GATE/open.${BOOT_ID-}" ] || GATE_STATE=closed
 }
 
-# The gate script of an older release knows neither the watcher nor an opening for one boot.
-gate_knows_lease() { [ -e "$GATE/knows_lease" ]; }
-
 # Set REQUEST_PID, and succeed if a start of the server has waited at the gate since this host
 # booted.
 read_start_request() {
@@ -208,7 +205,7 @@ verb_gate_status() {
 	if is_gate_attached; then
 		find_lease
 		is_watcher_supervised || WATCHER_UNIT=no
-		say start_gate "$GATE_STATE" attached yes current "$(! gate_knows_lease || echo yes)" \
+		say start_gate "$GATE_STATE" attached yes current yes \
 			lacks_watcher "$([ -z "$UNIT" ] || [ -n "$FD_start_command" ] || [ "$WATCHER_UNIT" = yes ] || echo yes)"
 		[ -z "$UNIT" ] || [ -n "$FD_start_command" ] || announces_shutdown || say lacks_shutdown_unit yes
 		# Only a unit names the script. An interrupted setup may have updated this program, but not that.
@@ -231,7 +228,6 @@ verb_gate() {
 	[ "$FD_method" != hold ] || [ ! -d "$LEASE/responder" ] ||
 		{ create_state_file "$LEASE/responder/standby" && sync "$LEASE/responder/standby" "$LEASE/responder/"; } 2>/dev/null ||
 		not_done not_closed "$(unwritten "$LEASE/responder")"
-	[ "$FD_mode" != open_this_boot ] || gate_knows_lease || FD_mode=open
 	case $FD_mode in
 	closed)
 		[ "$GATE_STATE" = closed ] || revoke_permit

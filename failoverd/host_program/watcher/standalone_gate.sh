@@ -91,7 +91,6 @@ may_start() {
 # The empty files tell the host program what this release of the gate can do.
 register() {
 	{ mkdir -p "$GATE" && create_empty_file "$SPARE_FILES" "$GATE/knows_lease"; } || { log "cannot write to $GATE." && return 1; }
-	create_empty_file "$SPARE_FILES" "$GATE/knows_spares" || :
 }
 
 # A gate whose directory cannot be searched, or is not mounted, may be closed. One whose directory

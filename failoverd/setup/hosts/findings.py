@@ -72,8 +72,6 @@ class Found:
     has_start_gate: bool = False
     has_templated_rules: bool = False
     """Whether an earlier setup has noted that a template owns pg_hba.conf."""
-    sets_odd_limits: bool = False
-    """Whether the installed script marks its `max_slot_wal_keep_size` only by an odd number."""
     lacks_sudo: bool = False
     refuses_ed25519: bool = False
     """Whether sshd rejects Ed25519 keys, as it does in FIPS mode."""
@@ -108,7 +106,7 @@ class Found:
 
 _HOST_FIELDS = (
     "host_name", "program", "watched", "host_key", "manager", "addresses", "has_systemd",
-    "has_start_gate", "lacks_sudo", "refuses_ed25519", "health_address", "sets_odd_limits",
+    "has_start_gate", "lacks_sudo", "refuses_ed25519", "health_address",
     "python", "has_templated_rules", "tunnel",
 )  # fmt: skip
 _PUBLIC_KEY = re.compile(r"\S+ (?=\S)(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}[A-Za-z0-9+/=]=)?")
@@ -146,7 +144,7 @@ def _host(shell: Shell, text: str) -> Found:
         has_systemd=bool(values["has_systemd"]), has_start_gate=bool(values["has_start_gate"]),
         lacks_sudo=bool(values["lacks_sudo"]), refuses_ed25519=bool(values["refuses_ed25519"]),
         health_address="".join(values["health_address"][:1]),
-        sets_odd_limits=bool(values["sets_odd_limits"]), python="".join(values["python"][:1]),
+        python="".join(values["python"][:1]),
         has_templated_rules=bool(values["has_templated_rules"]),
         tunnels=tuple(sorted(set(values["tunnel"]))),
     )  # fmt: skip

@@ -159,7 +159,6 @@ else
 fi
 say program "$program"
 say watched "$(sed -n 's/^PINNED_data_dir=//p' "$program" 2>/dev/null)"
-[ ! -r "$program" ] || grep -q LIMIT_RECORD "$program" || say sets_odd_limits yes
 for folder in /usr/local/libexec "${program%/*}"; do
 	[ ! -e "$folder/failoverd-start-gate" ] || say has_start_gate yes
 	[ ! -e "$folder/failoverd-templated" ] || say has_templated_rules yes

@@ -35,7 +35,6 @@ from failoverd.setup.planning.replication_tls import tls_keys
 from failoverd.setup.planning.standby_login import conninfo_steps
 from failoverd.setup.steps import steps
 from failoverd.setup.steps.restore_command import restore_command_steps
-from failoverd.setup.steps.standby_slots import earlier_limit_steps
 from failoverd.setup.steps.start_gate import StartGate
 from failoverd.setup.steps.step_kinds import Kind
 from failoverd.setup.steps.steps import Step
@@ -193,7 +192,6 @@ def steps_of(
     yield from tls_steps(members) if encrypts else ()
     yield from _role_steps(cluster, primary, secrets)
     for member in members:
-        yield from earlier_limit_steps(member)
         yield from login_steps(cluster, member, secrets.public_key)
         yield steps.access_rules(member, _hba_rules(cluster, member, members))
         yield from sudo_steps(cluster, member)

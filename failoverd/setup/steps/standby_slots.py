@@ -6,7 +6,6 @@ primary from removing WAL that both lack. A slot also keeps a standby from count
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 
 from failoverd.config.models import Cluster
@@ -46,13 +45,6 @@ def slot_steps(servers: Sequence[Member]) -> Iterator[Step]:
             f"select pg_create_physical_replication_slot({sql_literal(slot)}, true);",
         ).routine(f"the slot {slot}")
         yield _setting_step(standby, "primary_slot_name", slot, "its WAL receiver reconnects")
-
-
-def earlier_limit_steps(member: Member) -> Iterator[Step]:
-    """Yield the step that records an earlier release's limit, before its script is replaced."""
-    odd = re.fullmatch(r"(\d*[13579])MB", member.server.sql["slot_limit"])
-    if odd and member.host.sets_odd_limits:
-        yield _record_step(member, int(odd[1]))
 
 
 def _record_step(member: Member, limit_mb: int) -> Step:

@@ -220,14 +220,13 @@ class StartGate:
             shlex.join([*self._command, "--register", server.data_dir]),
         ]
         if self.unit:
-            older = shlex.quote(self.drop_in.replace("/zz-", "/"))
             to_paste[-1] += " &&"
             to_paste += [
                 _install_text(self.drop_in_text, self.drop_in),
                 _install_text(self.watcher_text, f"{UNITS}/{self.watcher_unit}"),
                 _install_text(self.shutdown_text, f"{UNITS}/{self.shutdown_unit}"),
                 _install_text(self.session_text, f"{SESSION_DROP_INS}/{self.shutdown_unit}.conf"),
-                f"{{ [ ! -e {older} ] || : >{older}; }} && systemctl daemon-reload &&",
+                "systemctl daemon-reload &&",
                 f"systemctl start --no-block {self.shutdown_unit} &&",
                 f"systemctl enable {self.watcher_unit} && systemctl restart {self.watcher_unit}",
             ]

@@ -1,8 +1,6 @@
 # Installs the gate's script, creates its directory and, if there is a unit, adds the drop-in and the
 # units for the watcher and the host's shutdown. A missing script blocks every start, so the script is
-# installed first and removed last. An earlier release named the drop-in without the prefix zz-, and
-# had neither unit.
-older_drop_in=${drop_in:+${drop_in%/*}/failoverd-start-gate.conf}
+# installed first and removed last.
 watcher_file=${watcher:+/etc/systemd/system/$watcher}
 shutdown_unit=${watcher:+failoverd-shutdown-${watcher#failoverd-watcher-}}
 shutdown_file=/etc/systemd/system/$shutdown_unit
@@ -38,7 +36,7 @@ wanted_drop_in() {
 is_done() {
 	is_our_script && [ -e "$(gate_directory)/knows_lease" ] || return 1
 	[ -n "$unit" ] || return 0
-	[ "$(cat "$drop_in" 2>/dev/null)" = "$(wanted_drop_in)" ] && [ ! -s "$older_drop_in" ] && is_loaded &&
+	[ "$(cat "$drop_in" 2>/dev/null)" = "$(wanted_drop_in)" ] && is_loaded &&
 		can_owner_list "${drop_in%/*}" &&
 		[ "$(cat "$watcher_file" 2>/dev/null)" = "$watcher_text" ] && systemctl is-active --quiet "$watcher" && runs_our_script &&
 		[ "$(systemctl is-enabled "$watcher" 2>/dev/null)" = enabled ] &&
@@ -66,7 +64,6 @@ act() {
 	printf '%s\n' "$shutdown_text" | install_file "$shutdown_file" 644
 	printf '%s\n' "$session_text" | install_file "$session_drop_in" 644
 	wanted_drop_in | install_file "$drop_in" 644
-	[ ! -e "$older_drop_in" ] || replace_file "$older_drop_in" 644 </dev/null # an older responder checks that it exists
 	systemctl daemon-reload
 	is_loaded || keep "$unit does not run the start gate, because a drop-in that sorts after $drop_in resets ExecStartPre. Rename that drop-in; see: systemctl cat $unit"
 	systemctl enable --quiet "$watcher"
@@ -110,6 +107,7 @@ release_server() {
 # Uninstall the gate. Its state is removed even if a modified file must stay, because otherwise the
 # gate would remain closed with no daemon to open it.
 take_back() {
+	older_drop_in=${drop_in:+${drop_in%/*}/failoverd-start-gate.conf} # The previous release may have left it empty.
 	[ -e "$path" ] || [ -e "$drop_in" ] || [ -e "$older_drop_in" ] || return 0
 	directory=$(gate_directory) || directory=
 	last_start=$(read_note "$directory/passed") || last_start=

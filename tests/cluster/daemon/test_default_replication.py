@@ -16,7 +16,7 @@ from failoverd.config.load import load
 from failoverd.demo import narration, postgres
 from failoverd.demo import pair as pairs
 from tests.cluster.harness.demo_pair import demo_pair, make_synchronous, reconfigure
-from tests.support.releases import BEFORE_SYNCHRONOUS_DEFAULT, package_before
+from tests.support.releases import package_before
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
@@ -96,7 +96,7 @@ def cluster():
 
 
 def test_cluster_of_0_5_0_stays_asynchronous_until_its_file_converts_it(cluster):
-    package = package_before(BEFORE_SYNCHRONOUS_DEFAULT)
+    package = package_before()
     assert "lose" not in cluster.start(package)["headline"][1]
     for _ in range(2):
         cluster.start()
@@ -116,7 +116,7 @@ def test_cluster_of_0_5_0_stays_asynchronous_until_its_file_converts_it(cluster)
 def test_check_without_a_daemon_expects_no_keeper_of_an_unconverted_cluster(cluster):
     cluster.pair.replication_file.write_text("wrong\n")
     assert "keeper cannot log in" in cluster.failoverd("check")
-    cluster.start(package_before(BEFORE_SYNCHRONOUS_DEFAULT))
+    cluster.start(package_before())
     cluster.stop()
     assert "keeper" not in cluster.failoverd("check")
 
@@ -125,7 +125,7 @@ def test_check_without_a_daemon_expects_no_keeper_of_an_unconverted_cluster(clus
 @pytest.mark.parametrize("mode", ["managed", "strict"])
 def test_written_value_of_0_5_0_gets_no_keeper_and_stalls_nothing(cluster, mode):
     reconfigure(cluster.config, synchronous=mode)
-    cluster.start(package_before(BEFORE_SYNCHRONOUS_DEFAULT))
+    cluster.start(package_before())
     cluster.until(lambda s: s["synchronous"]["in_force"], "commits wait for pg2")
     cluster.start()
     cluster.commit(1)
@@ -244,7 +244,7 @@ def test_daemon_with_an_empty_journal_follows_the_record_in_etcd(cluster, store,
     document = yaml.safe_load(cluster.config.read_text())
     document["daemon"]["leadership"] = {"kind": "etcd", "endpoints": [store.url], "ttl": "10s"}
     cluster.config.write_text(yaml.safe_dump(document))
-    cluster.start(None if is_new else package_before(BEFORE_SYNCHRONOUS_DEFAULT))
+    cluster.start(None if is_new else package_before())
     cluster.until(lambda s: s["synchronous"]["in_force"] is is_new, "it has settled")
     cluster.stop()
     for file in (cluster.config.parent / "state").glob("journal.sqlite3*"):

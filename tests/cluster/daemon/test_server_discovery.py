@@ -12,7 +12,7 @@ from failoverd.probe.host import find_server
 from tests.cluster.harness.demo_pair import demo_pair
 from tests.cluster.harness.salvage import restricted_host
 from tests.cluster.harness.servers import host_client
-from tests.support.releases import BEFORE_SMART_SHUTDOWN, PREVIOUS
+from tests.support.releases import PREVIOUS
 from tests.support.waiting import wait_until
 
 OMITTED_KEYS = ("bin_dir", "data_dir", "socket_dir")
@@ -49,10 +49,9 @@ async def test_private_server_is_not_discovered(primary):
     assert (await host_client(primary).call("installation")).field("verdict") == "not_found"
 
 
-@pytest.mark.parametrize("commit", [BEFORE_SMART_SHUTDOWN, PREVIOUS.commit], ids=["0.3.0", "last"])
-async def test_wrong_socket_directory_is_corrected_through_the_installed_program(primary, commit):
+async def test_wrong_socket_directory_is_corrected_through_the_installed_program(primary):
     arguments = {**host_client(primary).arguments, "socket_dir": "."}
-    installation = await find_server(restricted_host(primary, commit), arguments, 30)
+    installation = await find_server(restricted_host(primary, PREVIOUS.commit), arguments, 30)
     assert not isinstance(installation, str), installation
     assert installation.socket_dir == str(primary.socket_dir)
 

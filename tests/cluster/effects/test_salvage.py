@@ -19,7 +19,6 @@ from tests.cluster.harness.salvage import (
     flushed,
     hold_back,
     local,
-    oldest_program_host,
     received,
     rows,
     scene,
@@ -164,12 +163,6 @@ async def test_wal_is_sent_uncompressed_if_compression_fails_on_the_old_primary(
     )
     result = await salvage_and_promote(s)
     assert s.hosts["unsent"].passed > result.carried_bytes
-
-
-async def test_salvage_works_with_the_oldest_host_program(dead):
-    s = dead["before"]
-    s.hosts = {server.name: oldest_program_host(server) for server in (s.primary, s.standby)}
-    await salvage_and_promote(s)
 
 
 async def test_nothing_is_copied_if_the_standby_has_all_wal(dead):

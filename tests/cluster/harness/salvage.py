@@ -25,7 +25,7 @@ from failoverd.transport.local import LocalHost
 from failoverd.transport.postgres import SqlAddress
 from tests.cluster.harness import servers
 from tests.cluster.harness.servers import RETRIES_SOON, Installation, host_client, monotonic
-from tests.support.releases import OLDEST_HOST_PROGRAM, host_program_before
+from tests.support.releases import host_program_before
 
 EPOCH = Epoch(7)
 MEGABYTE = 1024 * 1024
@@ -177,10 +177,6 @@ def with_segments_of(megabytes: int, like: Installation, place: Path) -> Install
 
 def local(name: str) -> LocalHost:
     return LocalHost(NodeName(name), monotonic)
-
-
-def oldest_program_host(server: Server) -> LocalHost:
-    return restricted_host(server, OLDEST_HOST_PROGRAM)
 
 
 def restricted_host(server: Server, commit: str) -> LocalHost:

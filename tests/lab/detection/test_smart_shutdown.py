@@ -14,14 +14,7 @@ import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S
 from tests.lab.harness.clusters.installed import InstalledCluster
-from tests.lab.harness.hosts.package import (
-    INSTALLED_FROM,
-    PackagedCluster,
-    debian_package,
-    debian_package_of,
-)
 from tests.lab.harness.hosts.server import APPLICATION_ROLE
-from tests.support.releases import BEFORE_SMART_SHUTDOWN
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.timeout(400)]
 
@@ -141,26 +134,3 @@ def test_primary_stops_while_only_the_keeper_extends_its_lease(lab):
     )
 
     assert_stops_by_itself(cluster, primary)
-
-
-@pytest.mark.campaign
-@pytest.mark.timeout(900)
-def test_watcher_of_an_earlier_release_does_not_hold_the_shutdown_open(lab):
-    cluster = PackagedCluster(lab, 1, PackagedCluster.server_kind)
-    cluster.create_cluster()
-    cluster.prepare_login()
-    for package in (debian_package_of(BEFORE_SMART_SHUTDOWN), debian_package()):
-        cluster.monitor.path(INSTALLED_FROM).write_bytes(package.read_bytes())
-        cluster.monitor.run(["dpkg", "--install", INSTALLED_FROM], timeout_s=180)
-        if not cluster.setup_output:
-            cluster.repeat_setup()
-    cluster.start_clients()
-    cluster.wait_until_protected()
-    old = cluster.primary
-
-    begin_smart_shutdown(cluster, old)
-    end_application_sessions(cluster, old)
-
-    cluster.wait_for_writes(WRITES_RETURN_WITHIN_S)
-    cluster.assert_nothing_lost()
-    assert "is waiting for the switch's own session" in cluster.monitor.log_text

@@ -9,17 +9,13 @@ from tests.lab.harness.clusters.installed import HAS_SYNCHRONOUS_KEEPER
 from tests.lab.harness.hosts.package import (
     PackagedCluster,
     debian_package,
-    debian_package_of,
     install,
 )
 from tests.lab.harness.hosts.powered import PgdgServer
-from tests.support.releases import BEFORE_SCHEMA_7, ROOT
-from tests.support.written import block
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
 
 KEEPER_UNIT, DAEMON_UNIT = "failoverd-keeper.service", "failoverd.service"
-JOURNAL_TEST = str(ROOT / "tests/compatibility/test_stored_data.py")
 
 
 def cluster_under_load(lab, package):
@@ -51,39 +47,6 @@ def wait_for_keeper(cluster, unit, other_than=""):
         )
 
     return cluster.wait_until(only_keeper, 30, f"the only keeper runs in {unit}")
-
-
-def test_upgrade_and_downgrade_move_the_keeper_between_the_units(lab):
-    old, new = debian_package_of(BEFORE_SCHEMA_7), debian_package()
-    cluster = cluster_under_load(lab, old)
-    _, pg2 = cluster.servers
-    with cluster.commits_flowing("the upgrade from a release without the keeper's unit"):
-        install(cluster.monitor, new)
-        wait_for_keeper(cluster, KEEPER_UNIT)
-    with cluster.commits_flowing("the downgrade"):
-        cluster.monitor.systemctl("stop", "failoverd")
-        cluster.monitor.run(["sh", "-ec", block("upgrade.md", "journal-before-", JOURNAL_TEST)])
-        install(cluster.monitor, old)
-        cluster.monitor.systemctl("start", "failoverd")
-        wait_for_keeper(cluster, DAEMON_UNIT)
-        pg2.systemctl("stop", pg2.service)
-    assert cluster.monitor.run(["pgrep", "-f", "failoverd keeper"], check=False).stdout == ""
-    cluster.assert_nothing_lost()
-
-
-def test_slot_limit_of_an_earlier_release_stays_ours_through_the_upgrade(lab):
-    cluster = cluster_under_load(lab, debian_package_of(BEFORE_SCHEMA_7))
-    pg2, monitor = cluster.servers[1], cluster.monitor
-    monitor.failoverd("switchover", "--yes", timeout_s=120)
-    limit = "select setting::int from pg_settings where name = 'max_slot_wal_keep_size'"
-    pg2.wait_for_sql(f"select ({limit}) % 2", "1")
-    cluster.wait_until_protected()
-    install(cluster.monitor, debian_package())
-    wait_for_keeper(cluster, KEEPER_UNIT)
-    assert "max_slot_wal_keep_size" not in monitor.failoverd_output("diff")
-    cluster.repeat_setup("--keeper")
-    assert (pg2.data / "max_slot_wal_keep_size.record").read_text().strip() == pg2.sql(limit)
-    assert "max_slot_wal_keep_size" not in monitor.failoverd_output("diff")
 
 
 def test_keeper_alone_acknowledges_through_upgrade_stop_and_kill_until_removal(lab):

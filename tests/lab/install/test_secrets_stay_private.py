@@ -15,7 +15,7 @@ from tests.lab.harness.hosts.package import (
     install,
 )
 from tests.lab.harness.hosts.powered import DebianServer, PgdgServer
-from tests.support.releases import BEFORE_SYNCHRONOUS_DEFAULT
+from tests.support.releases import PREVIOUS
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
 
@@ -132,7 +132,7 @@ def test_earlier_cluster_works_until_setup_converts_it_and_no_server_can_undo_th
     monitor, (pg1, pg2) = cluster.monitor, cluster.servers
     cluster.create_cluster()
     cluster.prepare_login()
-    install(monitor, debian_package_of(BEFORE_SYNCHRONOUS_DEFAULT))
+    install(monitor, debian_package_of(PREVIOUS.commit))
     cluster.repeat_setup("--keeper")
     cluster.start_clients()
     cluster.wait_until_protected()

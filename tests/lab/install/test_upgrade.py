@@ -28,7 +28,7 @@ from tests.lab.harness.machine import run
 from tests.lab.harness.operators.rebuild import base_backups, shell
 from tests.lab.harness.operators.safeguards import postmaster_pid
 from tests.lab.harness.services.etcd import Member, wait_for_store
-from tests.support.releases import BEFORE_SYNCHRONOUS_DEFAULT, PREVIOUS, ROOT
+from tests.support.releases import PREVIOUS, ROOT
 from tests.support.written import block
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(1800)]
@@ -198,7 +198,7 @@ def replication_of(cluster):
 
 
 def asynchronous_cluster(lab):
-    cluster = installed(lab, debian_package_of(BEFORE_SYNCHRONOUS_DEFAULT))
+    cluster = installed(lab, debian_package_of(PREVIOUS.commit))
     set_up(cluster)
     start_load(cluster)
     return cluster
@@ -242,7 +242,7 @@ def test_asynchronous_cluster_fails_over_after_the_upgrade_and_loses_nothing_onc
 
 
 def test_upgrade_alone_keeps_a_logical_slot_and_setup_protects_a_subscription(lab):
-    cluster = installed(lab, debian_package_of(BEFORE_SYNCHRONOUS_DEFAULT))
+    cluster = installed(lab, debian_package_of(PREVIOUS.commit))
     pg1, pg2 = cluster.servers
     for server in cluster.servers:
         server.sql("alter system set wal_level = logical")
@@ -287,7 +287,7 @@ def test_converted_cluster_is_downgraded_to_the_journal_from_before_the_upgrade(
 @pytest.mark.parametrize("mode", ["managed", "strict"])
 def test_written_synchronous_fails_over_after_the_upgrade_and_setup_keeps_it(lab, mode):
     has_keeper = mode == "strict"
-    cluster = installed(lab, debian_package_of(BEFORE_SYNCHRONOUS_DEFAULT))
+    cluster = installed(lab, debian_package_of(PREVIOUS.commit))
     set_up(cluster, "--keeper" if has_keeper else "")
     if not has_keeper:
         cluster.reconfigure(SYNCHRONOUS)

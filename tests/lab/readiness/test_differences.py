@@ -10,9 +10,8 @@ from tests.lab.harness.clusters.installations import is_switched_over
 from tests.lab.harness.clusters.with_rejoin import REPLICATION, planned, wait_until_all_stream
 from tests.lab.harness.faults.standby_differences import complaints
 from tests.lab.harness.hosts.monitor import CLUSTER
-from tests.lab.harness.hosts.server import APPLICATION_ROLE, HOME, MONITOR_ROLE, REPLICATION_ROLE
+from tests.lab.harness.hosts.server import APPLICATION_ROLE, MONITOR_ROLE, REPLICATION_ROLE
 from tests.lab.harness.network import NETWORK
-from tests.support.releases import OLDEST_HOST_PROGRAM, package_before
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(300)]
 
@@ -111,27 +110,3 @@ def test_number_of_checks_is_the_same_right_after_a_switchover(lab):
         for results in (before, checks(lab))
     ]
     assert not_passing[0] == not_passing[1]
-
-
-@pytest.mark.campaign
-def test_older_host_program_still_allows_comparing_the_running_settings(lab):
-    servers = _, pg2 = lab.pair(synchronous=False)
-    lab.monitor.write_config(servers, auto_recovery=False)
-    file = pg2.home / "failoverd-host"
-    package = package_before(OLDEST_HOST_PROGRAM)
-    file.write_text(lab.monitor.failoverd("host-program", "pg2", package=package).stdout)
-    file.chmod(0o755)
-    keys = pg2.home / ".ssh/authorized_keys"
-    keys.write_text(f'restrict,command="{HOME}/failoverd-host" {lab.monitor.public_key}')
-    pg2.configure({"work_mem": "7MB"})
-    pg2.reload()
-    planned(lab, servers=servers, rate=20)
-    assert "work_mem" in failoverd(lab, "diff").stdout
-    output = failoverd(lab, "check").stdout
-    (note,) = [line for line in output.splitlines() if "not compared: " in line]
-    assert note.startswith("note  main/pg2: ")
-    assert "pg_hba.conf" in note
-    assert "(on pg2, the host program is too old" in note
-
-    file.write_text(lab.monitor.failoverd("host-program", "pg2").stdout)
-    assert "not compared" not in failoverd(lab, "diff").stdout

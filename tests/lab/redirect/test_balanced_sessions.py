@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import shutil
 import time
 
 import pytest
@@ -16,8 +15,6 @@ from tests.lab.harness.clusters.booted import RECOVERY_S
 from tests.lab.harness.clusters.installed import InstalledCluster
 from tests.lab.harness.hosts.powered import DebianServer
 from tests.lab.harness.hosts.server import APPLICATION_ROLE
-from tests.support.releases import BEFORE_SCHEMA_7, package_before
-from tests.systemd.machine import COMMAND
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(600)]
 
@@ -120,23 +117,13 @@ def test_session_survives_an_upgrade_of_the_responder_and_the_removal_of_python(
     cluster = InstalledCluster(lab, 1, DebianServer)
     cluster.create_cluster()
     monitor, (pg1, pg2) = cluster.monitor, cluster.servers
-    shutil.copytree(package_before(BEFORE_SCHEMA_7), monitor.path("/opt/earlier"))
-    monitor.path("/opt/earlier").chmod(0o755)
-    command = monitor.path("/usr/local/bin/failoverd")
-    command.write_text(COMMAND.replace("=/opt/failoverd:", "=/opt/earlier:"))
     cluster.run_setup(*BALANCER)
     per_request, resident = {"", ".socket", "@.service"}, {"", ".py", ".socket", ".service"}
-    assert installed_files(pg1) == per_request
-    command.write_text(COMMAND)
-    monitor.systemctl("restart", "failoverd")
+    assert installed_files(pg1) == installed_files(pg2) == resident
 
     section = Cluster.model_validate(cluster._cluster_section)
     proxy = PrintedProxy(lab, haproxy_section("main", section, {"pg1": Check(PORT)}) + "\n")
     with session_kept(cluster, proxy) as check:
-        cluster.repeat_setup(*BALANCER)
-        assert installed_files(pg1) == installed_files(pg2) == resident
-        check()
-
         # A later release has another program.
         old_pid = pg1.show("MainPID", SERVICE)
         pg1.run(["sh", "-c", "echo >>/usr/local/libexec/failoverd-health.py"])

@@ -7,12 +7,9 @@ import shutil
 import pytest
 
 from tests.lab.harness.clusters.installed import InstalledCluster
-from tests.lab.harness.hosts.powered import DebianServer
 from tests.lab.ways_out.clusters import Layout, boot_cluster
 from tests.lab.ways_out.pairs import Outcome, Pair
 from tests.lab.ways_out.world import World
-from tests.support.releases import BEFORE_SMART_SHUTDOWN, package_before
-from tests.systemd.machine import COMMAND
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(500)]
 
@@ -49,22 +46,24 @@ def test_old_primary_serves_again_if_its_successor_is_lost_after_a_switchover(la
     assert cluster.primary.name == "pg1"
 
 
-def test_host_program_of_an_earlier_release_is_updated_during_the_outage(lab):
-    cluster = InstalledCluster(lab, 1, DebianServer)
-    cluster.create_cluster()
-    shutil.copytree(package_before(BEFORE_SMART_SHUTDOWN), cluster.monitor.path("/opt/earlier"))
-    cluster.monitor.path("/opt/earlier").chmod(0o755)
-    command = cluster.monitor.path("/usr/local/bin/failoverd")
-    command.write_text(COMMAND.replace("=/opt/failoverd:", "=/opt/earlier:"))
-    cluster.run_setup()
-    command.write_text(COMMAND)
-    cluster.monitor.systemctl("restart", "failoverd")
-    cluster.start_clients()
+def test_outdated_host_program_is_updated_during_the_outage(lab):
+    cluster = InstalledCluster.build(lab, defaults=True)
     cluster.wait_until_protected()
-    world = World(cluster)
-
-    result = Pair("just_switched_over", "power_cut", Layout(has_keeper=False)).play(world)
-
-    assert not result.failures, world.transcript()
-    assert result.steps[:1] == ["failoverd setup"], world.transcript()
-    assert cluster.primary.name == "pg1"
+    pg1, pg2 = cluster.servers
+    pg2.run(["sed", "-i", "s/say epoch_owned/say other/g", "/usr/local/libexec/failoverd-host"])
+    cluster.wait_until(
+        lambda: "failoverd setup" in [step["command"] for step in cluster.status()["repair_steps"]],
+        60, "status names the update",
+    )  # fmt: skip
+    cluster.power_off(pg1)
+    cluster.wait_until(lambda: cluster.status()["next_steps"], 90, "status lists the steps")
+    assert cluster.status()["next_steps"][0]["command"] == "failoverd setup"
+    cluster.monitor.failoverd("setup", "--yes", check=False, timeout_s=240)
+    cluster.wait_until(
+        lambda: cluster.status()["nodes"]["pg2"]["host"] == "ok", 60, "pg2 has the new program"
+    )
+    cluster.monitor.failoverd(
+        "confirm-fenced", "pg1", "--reason", "it is off", "--yes", check=False
+    )
+    cluster.wait_until(lambda: cluster.primary is pg2, 90, "pg2 has taken over")
+    cluster.assert_nothing_lost()

@@ -186,8 +186,6 @@ class Oracle:
         # A request that got no answer may have been carried out, whatever the world knows.
         if any(self.world.hosts[node].lost for node in d.machine.promotion_requested):
             yield "a lost node was asked to promote"
-        if _has_unexplained_guard(primary):
-            yield f"the host program of {primary.name} cannot say who wrote its standby.signal"
         if primary.up and primary.name not in d.machine.memory.calibrations:
             yield f"no probe of its host has seen the last run of {primary.name} (rule 3)"
         if not primary.up and not self._can_be_fenced(d, primary):
@@ -316,13 +314,6 @@ class Oracle:
             else keeper is None or keeper.name != name
             for name in receivers
         )
-
-
-def _has_unexplained_guard(host: Host) -> bool:
-    """Return whether the first release's dead-man switch has fired, which a reboot hides."""
-    marker = host.server.marker if host.server.standby_signal else None
-    is_oldest = host.gate is GateState.UNSUPPORTED and host.older_switch is None
-    return is_oldest and marker is not None and marker[1] == "dead_man"
 
 
 def _stays_silent(host: Host) -> bool:

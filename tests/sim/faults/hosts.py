@@ -59,7 +59,7 @@ def _slow_stop(s: Stage, f: Fault, host: Host) -> None:
 def _smart_stop(s: Stage, f: Fault, host: Host) -> None:
     """Refuse new sessions, and stop once the applications and then the watcher have left.
 
-    With an odd number, the watcher is an older one, which leaves only when it is disarmed.
+    With an odd number, the watcher misses the shutdown, and leaves only when it is disarmed.
     """
     server, watcher, life = host.server, host.watcher, host.server.life
     server.smart_stop_life = life

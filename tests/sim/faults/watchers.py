@@ -90,8 +90,6 @@ def _starts_stall(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
 def _watcher_killed(s: Stage, f: Fault, host: Host) -> None:
     if host.watcher is not None and host.watcher.is_running:
         host.watcher.kill()
-    if host.older_switch is not None:
-        host.older_switch.is_running = False
 
 
 def _supervised_watcher_killed(s: Stage, f: Fault, host: Host) -> None:

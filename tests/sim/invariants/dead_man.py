@@ -43,10 +43,7 @@ class Slept:
 
 def _watched_name(host: Host) -> str:
     """Return the ID of the switch that a running watcher enforces on the host, or ""."""
-    if host.watcher is not None:
-        return host.watcher.name if host.watcher.is_running and host.watcher.is_armed else ""
-    switch = host.older_switch
-    return switch.name if switch is not None and switch.is_running else ""
+    return host.watcher.name if host.watcher.is_running and host.watcher.is_armed else ""
 
 
 @dataclass(slots=True)
@@ -65,7 +62,7 @@ class DeadManChecks:
     def counted_as_expired(self, d: Daemon, server: Server, *, excused: bool) -> None:
         """Check that the server cannot commit once the daemon takes its switch to have fired."""
         if self.world.now - self.stood_still.get(server.name, -9.0) < FIRES_AWAKE_S:
-            # Commits between resuming and firing are a known limit (docs/two-primaries.md).
+            # Commits between resuming and firing are a known limit (docs/fencing.md).
             excused = not (server.standby_signal or server.powered_off)
             self.slept[server.name] = Slept(server.life, excused, self._highest_timeline)
         elif server.may_commit() and not excused and not self._booted_unseen(d, server):

@@ -106,7 +106,7 @@ class Failovers:
         host = self.world.hosts[m.primary_report.name]
         others = all(m.view.report(name).is_standby for name in d.policy.nodes if name != host.name)
         untried = host.name not in m.restarts and host.name not in m.powering_off
-        startable = host.gate is not GateState.UNSUPPORTED and not host.server.standby_signal
+        startable = not host.server.standby_signal
         return d.policy.restart and others and untried and startable and not self.world.hands
 
     def _has_standby(self, d: Daemon, primary: NodeName) -> bool:

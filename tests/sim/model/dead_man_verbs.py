@@ -8,7 +8,6 @@ from collections.abc import Callable
 from failoverd.core.facts.cluster import GateState, Guard
 from failoverd.core.facts.dead_man import RENEWAL_SLACK_S
 from failoverd.core.facts.reserved_names import MARKER_SLOT
-from tests.sim.model import older_switch
 from tests.sim.model.host_request import DONE, EXPIRED, NOT_DONE, STALE_EPOCH, Act, Answer
 from tests.sim.model.kernel import Join, Steps
 from tests.sim.model.postgres import Host, Lease, Record
@@ -30,8 +29,6 @@ def write_record(world: World, host: Host, act: Act) -> Steps:
 
 def _store_record(host: Host, act: Act) -> str:
     record = Record(act.timeline, act.peers)
-    if host.watcher is None:
-        return "unknown verb"
     if host.server.guard is not Guard.NONE:
         return "its data directory contains standby.signal"
     if host.disk_full and record != host.record:
@@ -45,8 +42,6 @@ def arm(world: World, host: Host, act: Act) -> Steps:
     server, watcher = host.server, host.watcher
     if server.guard is not Guard.NONE or not server.lets_in(world.now) or server.recovery:
         return Answer(NOT_DONE, "no primary runs there")
-    if watcher is None:
-        return (yield from older_switch.arm(world, host, act))
     if problem := _store_record(host, act):
         return Answer(NOT_DONE, problem)
     host.permit_until = host.locked = None
@@ -91,8 +86,15 @@ def _arm_lease(world: World, watcher: Watcher, lease: Lease, act: Act) -> Steps:
         world.release_lease(host, "it has no connection to the server")
         return Answer(NOT_DONE, "it has no connection to the server")
     world.log(host.name, f"its lease is armed by {act.owner}, {lease.mode}, for {lease.witnesses}")
-    fields = older_switch.armed_fields(host, lease.name, is_marked=lease.mode != "bare")
-    fields |= {"lease": True, "witness": lease.witnesses, "supervised": lease.mode == "supervised"}
+    fields = {
+        "arming": lease.name,
+        "marked": int(lease.mode != "bare"),
+        "armed_boot_id": f"{host.name}-{host.boot}",
+        "armed_postmaster_pid": host.server.life * 10,
+        "armed_postmaster_started": int(host.server.started_at),
+        "witness": lease.witnesses,
+        "supervised": lease.mode == "supervised",
+    }
     return Answer(DONE, fields=fields)
 
 
@@ -105,8 +107,8 @@ def _too_late(world: World, host: Host, act: Act) -> Answer | None:
 def _renew(world: World, host: Host, act: Act) -> Answer:
     """Renew whichever lease is armed, and name it."""
     late, watcher = _too_late(world, host, act), host.watcher
-    if late is not None or watcher is None:
-        return late or older_switch.renew(host, act)
+    if late is not None:
+        return late
     if not watcher.is_running or not watcher.is_armed:
         return Answer(NOT_DONE, "its watcher has exited, or has released the lease")
     if act.epoch < watcher.epoch:
@@ -118,8 +120,8 @@ def _renew(world: World, host: Host, act: Act) -> Answer:
 def _disarm(world: World, host: Host, act: Act) -> Answer:
     """Release the lease. After a successful answer the watcher stops no server."""
     late, watcher = _too_late(world, host, act), host.watcher
-    if late is not None or watcher is None:
-        return late or older_switch.disarm(host, act)
+    if late is not None:
+        return late
     if act.epoch < watcher.epoch:
         return Answer(STALE_EPOCH, f"epoch {act.epoch} is older than {watcher.epoch}")
     world.release_lease(host, f"{act.owner} disarms it")
@@ -129,8 +131,8 @@ def _disarm(world: World, host: Host, act: Act) -> Answer:
 def _expire(world: World, host: Host, act: Act) -> Answer:
     """End the lease now, unless it was renewed after the time that the request names."""
     late, watcher = _too_late(world, host, act), host.watcher
-    if late is not None or watcher is None:
-        return late or Answer(NOT_DONE, "unknown verb")
+    if late is not None:
+        return late
     if not (watcher.is_running and watcher.is_armed and watcher.name == act.arming):
         return Answer(NOT_DONE, "its watcher has exited, or no longer has that lease")
     if act.epoch < watcher.epoch:
@@ -141,22 +143,11 @@ def _expire(world: World, host: Host, act: Act) -> Answer:
 def _hold(world: World, host: Host, act: Act) -> Answer:
     """On a witness, leave a request to keep the lease."""
     server = host.server
-    if host.watcher is None or not server.lets_in(world.now) or host.disk_full:
+    if not server.lets_in(world.now) or host.disk_full:
         return Answer(NOT_DONE, "the slot cannot be created")
     if act.arming in server.marker_slots:
         server.marker_slots |= {act.arming + HOLD_SUFFIX}
     return Answer(DONE)
-
-
-def switch_status(host: Host) -> str:
-    """Return the state of the switch, as the verb `status` reports it."""
-    if host.watcher is not None:
-        return host.watcher.status
-    if host.older_switch is not None:
-        return host.older_switch.status
-    marker = host.server.marker if host.server.standby_signal else None
-    by_watcher = marker is not None and marker[1] == "dead_man"
-    return "fired" if by_watcher and host.gate is not GateState.UNSUPPORTED else ""
 
 
 DEAD_MAN: dict[str, Callable[[World, Host, Act], Answer]] = {

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import ControlState, GateState, Guard, HostFacts
+from failoverd.core.facts.cluster import ControlState, Guard, HostFacts
 from failoverd.core.facts.derived import Derived
 from failoverd.core.facts.values import Epoch, Instant, SystemIdentifier, Timeline
 from failoverd.core.leadership import split_owner
@@ -25,7 +25,7 @@ from tests.sim.model import (
     wal_verbs,
 )
 from tests.sim.model.backends import leave_psql_login
-from tests.sim.model.dead_man_verbs import DEAD_MAN, arm, switch_status, write_record
+from tests.sim.model.dead_man_verbs import DEAD_MAN, arm, write_record
 from tests.sim.model.host_request import (
     ALIVE,
     BUSY,
@@ -95,8 +95,8 @@ def facts(world: World, host: Host, seen_at: float) -> HostFacts:
         guard_epoch=Epoch(marker[0]) if marker is not None else None,
         guard_predates_boot=server.guard is Guard.OURS and marker[2] < host.booted_at,
         epoch=Epoch(host.epoch),
-        is_epoch_owned=None if host.watcher is None else bool(host.owner),
-        dead_man=switch_status(host),
+        is_epoch_owned=bool(host.owner),
+        dead_man=host.watcher.status,
         has_disk_fault=host.is_disk_hung or host.disk_full,
         start_gate=host.gate,
         start_requested=host.start_requested,
@@ -112,17 +112,13 @@ def facts(world: World, host: Host, seen_at: float) -> HostFacts:
     )
 
 
-def _recorded_timeline(host: Host) -> Timeline | None:
-    if host.watcher is None:
-        return None
+def _recorded_timeline(host: Host) -> Timeline:
     return Timeline(0 if host.record is None else host.record.timeline)
 
 
 def perform(world: World, host: Host, act: Act) -> Steps:
     """Run a verb on the host, whether or not the caller still waits for the answer."""
     assert act.verb in VERBS, f"add the verb {act.verb} to tests/sim/model/host_program.py"
-    if act.verb in restart_verbs.NEW_VERBS and host.gate is GateState.UNSUPPORTED:
-        return Answer(NOT_DONE, "unknown verb")
     if host.lacks_data:
         return Answer(NO_DATA_DIR, "no data directory")
     if act.verb not in _OF_ANY_CLUSTER and act.system != host.server.system:
@@ -185,7 +181,7 @@ def _may_act(world: World, host: Host, act: Act) -> Answer | None:
     seen = (Epoch(host.epoch), host.owner)
     if not admits(seen, (Epoch(act.epoch), act.owner)):
         return Answer(STALE_EPOCH, f"incident {act.epoch} of {act.owner} is older than {seen}")
-    if act.epoch or host.owner or (act.claims and host.watcher is not None):
+    if act.epoch or host.owner or act.claims:
         host.epoch, host.owner = act.epoch, act.owner
     world.happened("acts", act)
     return None

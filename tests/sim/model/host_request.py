@@ -123,7 +123,6 @@ _ARGUMENTS: dict[str, tuple[str, Callable[[str], object]]] = {
     "restore_primary_slot_name_b64": ("slot", _decoded),
     "forgotten": ("is_forgotten", bool),
     "names_b64": ("synchronous", _decoded),
-    "standbys": ("standbys", _words),
     "witnesses": ("standbys", _words),
     "peers": ("peers", lambda text: tuple(line.split()[0] for line in text.splitlines())),
     "restarts": ("restarts", bool),

@@ -117,7 +117,6 @@ class Installation:
     gate: GateState
     is_attached: bool = False
     has_units: bool = False
-    keeps_lease: bool = True
 
 
 INSTALLATIONS = {
@@ -125,10 +124,8 @@ INSTALLATIONS = {
     "scripted": Installation(GateState.OPEN, is_attached=True),
     "detached": Installation(GateState.OPEN),
     "none": Installation(GateState.NONE),
-    "old gate": Installation(GateState.OPEN, is_attached=True, keeps_lease=False),
-    "old": Installation(GateState.UNSUPPORTED, keeps_lease=False),
 }
-"""`scripted` has a start script instead of systemd. The last two have an older host program."""
+"""`scripted` has a start script instead of systemd."""
 
 
 RECOVERY_SEEDS = 1_000_000

@@ -17,7 +17,6 @@ from failoverd.core.facts.values import Lsn, NodeName
 if TYPE_CHECKING:
     from tests.sim.model.backends import Backend
     from tests.sim.model.load import HostCall
-    from tests.sim.model.older_switch import OlderSwitch
     from tests.sim.model.rejoin_verbs import RejoinState
     from tests.sim.model.shutdown import Shutdown
     from tests.sim.model.watcher import Watcher
@@ -292,8 +291,7 @@ class Host:
     kept_down: bool = False
     """Whether failoverd has told the service manager not to start the server."""
     watcher: Watcher | None = None
-    """The watcher of this boot, running or not. An older host program has none."""
-    older_switch: OlderSwitch | None = None
+    """The watcher of this boot, running or not."""
     has_units: bool = False
     """Whether systemd starts the watcher at boot, and restarts it."""
     record: Record | None = None
@@ -303,7 +301,7 @@ class Host:
     start_stalls_s: float = 0.0
     """The time between a start's passing the gate and its postmaster's start."""
     is_starting: bool = False
-    gate: GateState = GateState.UNSUPPORTED
+    gate: GateState = GateState.NONE
     gate_closes_at_boot: bool = False
     gate_attached: bool = False
     """Whether the server's unit runs the start gate."""

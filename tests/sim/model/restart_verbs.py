@@ -12,8 +12,6 @@ from tests.sim.model.postgres import Host, lsn
 from tests.sim.model.world import World
 
 PERMIT_S = 10.0
-NEW_VERBS = frozenset({"gate", "restart", "stop_and_start", "standby_status", "dead_man_marker"})
-"""The verbs that a host program from before the start gate refuses."""
 
 
 def set_gate(world: World, host: Host, act: Act) -> Steps:
@@ -25,7 +23,7 @@ def set_gate(world: World, host: Host, act: Act) -> Steps:
         return Answer(NOT_DONE, "the gate cannot be written")
     if act.mode != GateState.CLOSED:
         world.release_lease(host, "the gate is opened")
-    elif host.gate is not GateState.CLOSED or host.watcher is None:
+    elif host.gate is not GateState.CLOSED:
         host.permit_until = None
     host.gate_closes_at_boot = act.mode == "open_this_boot"
     host.gate = GateState.CLOSED if act.mode == GateState.CLOSED else GateState.OPEN

@@ -300,7 +300,7 @@ class World:
         host.up = host.start_requested = host.is_starting = False
         if host.shutdown is not None:
             host.shutdown.process.alive = False
-        host.older_switch = host.shutdown = None
+        host.shutdown = None
         if host.rejoin is not None:
             host.rejoin.process.alive = False
         if host.watcher is not None:

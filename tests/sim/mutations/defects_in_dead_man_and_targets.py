@@ -43,8 +43,6 @@ DEAD_MAN = [
     *of(
         ("fires-at-once", "    return Instant(granted_until + EXPIRY_MARGIN_S)", "    return Instant(granted_until - LONGEST_WITNESS_GRANT_S)",
          "The proof does not wait for the last grant to end."),
-        ("older-switch-fires-at-once", "max(renewed + arming.ttl_s, frozen_at) + FIRES_WITHIN_S)", "renewed)",
-         "The switch of an older host program is given no time to fire."),
         ("renewals-claim-now", "    return int((uptime_s + max(0.0, now - answered_at)) * 100)", "    return int((uptime_s + 60.0 + max(0.0, now - answered_at)) * 100)",
          "A renewal may be a minute late and is done all the same."),
     ),

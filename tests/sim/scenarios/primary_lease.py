@@ -40,7 +40,7 @@ def primary_lease_scenarios(plan: Planned, every: int) -> Scenarios:
     for group in (
         _harmless, _late_grants, _lost_freezes, _releases, _three_nodes, _stalled_starts,
         _starts_during_fences, _deaths, _lag, _restores, _new_nodes, _promotions_by_hand,
-        _starts, _salvage, _older_hosts, _no_successor, _unattended_crashes, _cuts, _stalls,
+        _starts, _salvage, _no_successor, _unattended_crashes, _cuts, _stalls,
         _smart_stops,
     ):  # fmt: skip
         for name, scenario in group(set_up, every):
@@ -231,7 +231,7 @@ def _deaths(plan: Planned, every: int) -> Scenarios:
         "systemd restarts the watcher",
         plan(killed, replace(ISOLATED, at=AT + 0.1), failovers=1, by=23.5),
     )
-    for kind in ("scripted", "none", "old gate"):
+    for kind in ("scripted", "none"):
         yield f"the watcher dies, {kind}", plan(killed, replace(later, at=AT + 7.0), kind=kind)
         yield (
             f"the watcher dies without the daemon, {kind}",
@@ -362,7 +362,7 @@ def _salvage(plan: Planned, every: int) -> Scenarios:
 
 def _smart_stops(plan: Planned, every: int) -> Scenarios:
     stop, limited = Fault(AT, "smart stop", FIRST, 2.0), replace(PAIR, recovery_limit_s=12.0)
-    for name, fault in {"a watcher": stop, "an older watcher": replace(stop, number=1)}.items():
+    for name, fault in {"a watcher": stop, "a watcher that stays": replace(stop, number=1)}.items():
         yield f"a smart stop, {name}", plan(fault, failovers=1, by=28.0)
     endless = replace(stop, lasts=100.0)
     yield "a smart stop reaches its limit", plan(endless, policy=limited, failovers=1, by=32.0)
@@ -373,13 +373,3 @@ def _smart_stops(plan: Planned, every: int) -> Scenarios:
         replace(stop, whom=STANDBY, lasts=50.0), _monitor_off(12.0, AT + 34.0),
         is_harmless=True, failovers=0, trouble_ends=60.0,
     )  # fmt: skip
-
-
-def _older_hosts(plan: Planned, every: int) -> Scenarios:
-    for kind in ("old", "old gate"):
-        yield f"isolated, {kind}", plan(ISOLATED, kind=kind, policy=LONG_TTL, failovers=1, by=23.5)
-        yield f"a pause, {kind}", plan(Fault(AT, "order", "pause", 9.0), _no_peers(9.0), kind=kind)
-    yield (
-        "a new daemon, old gate",
-        plan(_monitor_off(4.0), ISOLATED, kind="old gate", failovers=1, by=23.5),
-    )

@@ -312,5 +312,5 @@ def _power_offs(plan: Planned) -> Iterator[tuple[str, Plan]]:
         )  # fmt: skip
     pause = Fault(AT - 3.0, "order", "pause", 5.0)
     yield "isolated while its gate is open", with_agent(
-        "honest", pause, ISOLATED, _off("the first node", 1.0, 26.0), gates=("old gate",) * 2
+        "honest", pause, ISOLATED, _off("the first node", 1.0, 26.0), gates=("scripted",) * 2
     )  # fmt: skip

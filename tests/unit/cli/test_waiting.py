@@ -78,6 +78,7 @@ NOT_PROBED = node("pg1", seen_s_ago=1000.0)
 STARTING = {"state": "starting"}
 ARMING = {"dead_man": {"armed": False, "phase": "arming", "arming": True}}
 FAILURE = {"node": "pg2", "check": "ssh", "verdict": "fail", "sentence": "it is refused"}
+FAILURE |= {"downgraded": False, "overdue": False}
 PASS = FAILURE | {"verdict": "pass"}
 
 

@@ -109,12 +109,11 @@ def test_default_ladder_is_valid_without_a_standby_to_promote():
     assert policy_of(nodes=NODES.replace("b}", "b, priority: never}")).dead_man is not None
 
 
-@pytest.mark.parametrize("gate", [GateState.NONE, GateState.UNSUPPORTED])
-def test_default_switch_touches_no_host_until_it_has_the_start_gate(gate):
+def test_default_switch_touches_no_host_until_it_has_the_start_gate():
     policy = replace(PAIR, dead_man=policy_of().dead_man)
     cluster = Cluster(policy)
     for _ in range(4):
-        cluster.sees(primary(gate), standby(gate))
+        cluster.sees(primary(GateState.NONE), standby(GateState.NONE))
         assert (cluster.asked(ArmDeadMan), cluster.asked(WriteRecord)) == ([], [])
     assert why_not_armed(cluster.machine, cluster.now, policy) == "pg1 has no start gate"
     for _ in range(3):

@@ -130,10 +130,6 @@ def test_host_that_answers_ends_the_lease_early_once_the_witness_is_frozen():
         prove(LEASE, expires_early=True, primary_answers_from=0, **stop_failed)
 
 
-def test_older_switch_needs_no_marker_slot():
-    assert prove(replace(LEASE, lease=False), marked_until=0) == 7
-
-
 def test_only_a_freeze_of_this_failover_shortens_the_wait():
     renewals = replace(RENEWED, sent_at=Instant(BEGAN - 20))
     assert prove(LEASE, renewals, {(PG2, Epoch(2)): BEGAN - 3}) == AFTER_FREEZE_S - 3

@@ -13,7 +13,7 @@ import pytest
 from failoverd.journal.store import Journal
 from tests.support.journal_files import KEPT
 from tests.support.journal_records import keep
-from tests.support.releases import RELEASES, package_before
+from tests.support.releases import PREVIOUS, package_before
 from tests.support.scripted_failover import failover
 
 pytestmark = pytest.mark.long
@@ -23,7 +23,7 @@ import sys
 from pathlib import Path
 from failoverd.journal.schema import SCHEMA_VERSION
 from failoverd.journal.store import Journal
-journal = getattr(Journal, "open", Journal)(Path(sys.argv[1]))
+journal = Journal(Path(sys.argv[1]))
 machine = journal.latest("main")
 state = type(machine.state).__name__
 print(SCHEMA_VERSION, machine.memory.primary, state, journal.incidents("main"))
@@ -31,31 +31,25 @@ journal.close()
 """
 
 
-def read_with_previous_release(directory, commit):
+def read_with_previous_release(directory):
     return subprocess.run(
         [sys.executable, "-c", READ_JOURNAL, str(directory)],
-        env={"PYTHONPATH": str(package_before(commit))}, cwd=directory, capture_output=True,
+        env={"PYTHONPATH": str(package_before())}, cwd=directory, capture_output=True,
         text=True, check=False,
     )  # fmt: skip
 
 
-@pytest.mark.parametrize(
-    ("schema", "commit"),
-    # Version 0.1.0 opens its journal through another module.
-    [pytest.param(r.journal_schema, r.commit, id=r.commit[:8]) for r in RELEASES[1:]],
-)
-def test_previous_release_refuses_the_new_journal_and_starts_from_its_copy(
-    tmp_path, schema, commit
-):
+def test_previous_release_refuses_the_new_journal_and_starts_from_its_copy(tmp_path):
+    schema = PREVIOUS.journal_schema
     with closing(sqlite3.connect(tmp_path / "journal.sqlite3")) as db:
         db.executescript((KEPT / f"schema-{schema}.sql").read_text())
     journal = Journal(tmp_path)
     asyncio.run(keep(journal, failover()))
     (copy,) = journal.older_files()
     journal.close()
-    assert "written by a newer version" in read_with_previous_release(tmp_path, commit).stderr
+    assert "written by a newer version" in read_with_previous_release(tmp_path).stderr
     for file in tmp_path.glob("journal.sqlite3*"):
         file.unlink()
     copy.rename(tmp_path / "journal.sqlite3")
-    result = read_with_previous_release(tmp_path, commit)
+    result = read_with_previous_release(tmp_path)
     assert result.stdout == f"{schema} pg2 Watching (1,)\n", result.stderr

@@ -8,7 +8,7 @@ import pytest
 
 from failoverd.api.page import ClusterOnPage, page
 from failoverd.api.topology import topology
-from failoverd.core.facts.cluster import ClusterView, GateState, Outcome, Slot
+from failoverd.core.facts.cluster import ClusterView, GateState, Guard, Outcome, Slot
 from failoverd.core.facts.values import Lsn
 from failoverd.core.readiness.decisions import CERTIFICATE_EXPIRES, NOT_ARCHIVING
 from failoverd.core.readiness.survey import Check, Verdict, warns
@@ -34,7 +34,6 @@ from tests.support.builders import (
     dead,
     gone,
     healthy,
-    older,
     says,
     sender,
     streaming,
@@ -293,7 +292,7 @@ def test_block_needs_an_operator_only_once_it_has_lasted():
 def test_block_needs_no_operator_while_the_missing_standby_is_being_restarted():
     cluster = reported(PAIR)
     for _ in range(20):
-        cluster.sees(older(dead()), down_standby())
+        cluster.sees(dead(guard=Guard.OURS), down_standby())
     assert cluster.asked(Restart)
     assert verdict(cluster).startswith("Blocked: ")
 

@@ -97,13 +97,6 @@ async def test_full_disk_is_reported_before_its_spares_run_out(primary, state_di
     assert await reports() == {("", "")}
 
 
-async def test_spares_do_not_count_for_the_gate_of_an_earlier_release(gated, state_disk):
-    (marker,) = state_disk.place.rglob("knows_spares")
-    marker.unlink()
-    state_disk.fill()
-    assert (await inspect(gated.server)).field("full_directory") == str(state_disk.place)
-
-
 async def test_daemon_releases_a_waiting_start_on_a_full_disk(gated, state_disk):
     postgres.stop(gated.server)
     state_disk.fill()

@@ -776,16 +776,6 @@ async def test_copy_killed_right_after_it_locked_out_the_server_is_completed(pai
     await resume_without_data_directory(pair)
 
 
-def cut_off_between_two_renames(server):
-    """Simulate an interruption after the old directory was moved but before the copy was."""
-    postgres.kill(server)
-    remove_lock_files(server)
-    work = server.directory / "data.failoverd"
-    server.data_dir.rename(work / "new")
-    state = work / "state"
-    state.write_text(state.read_text().replace("phase=started", "phase=swapping"))
-
-
 @pytest.mark.campaign
 @pytest.mark.parametrize("volume", ["old", "new"])
 async def test_copy_that_fails_halfway_into_place_is_completed_without_a_second_copy(pair, volume):
@@ -905,23 +895,6 @@ def behind_a_link(context, server):
     node = context.nodes[NodeName(server.name)]
     node = replace(node, arguments={**node.arguments, "data_dir": str(link)})
     return replace(context, nodes={**context.nodes, node.name: node})
-
-
-async def test_rejoin_interrupted_during_the_directory_swap_is_completed(pair):
-    postgres.stop(pair.old)
-    await fence(pair.old)
-    pair.promote()
-    await pair.start("copy")
-    assert (await pair.wait_until_finished()).field("phase") == "started"
-    cut_off_between_two_renames(pair.old)
-    context = behind_a_link(context_with_credentials(pair.new, pair.old), pair.old)
-    rejoin = Rejoin(NodeName("pg1"), NodeName("pg2"), Epoch(7), begun=True)
-    answer = await poll_until(
-        lambda: perform(rejoin, context), lambda answer: not isinstance(answer, Rejoining)
-    )
-    assert isinstance(answer, Rejoined), answer
-    assert servers.in_recovery(pair.old)
-    assert (pair.old.directory / "link").is_symlink()
 
 
 @pytest.mark.parametrize("copied", [False, True])

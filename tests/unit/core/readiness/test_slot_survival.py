@@ -129,7 +129,6 @@ def surveyed(daemon, found):
 OLD = publisher(slot=replace(CDC, plugin="wal2json"), version=160004)
 STANDBY = follower(version=160004)
 HOST = HostReadiness("postgres", owns_data=True, major=16)
-OLD_HOST = replace(HOST, can_copy_slots=False)
 
 
 BROKEN = SimpleNamespace(start_problems=("a library is missing",))
@@ -149,8 +148,6 @@ def lacking(library):
     ("found", "fix"),
     [
         (lacking("wal2json"), "install that plugin on pg2"),
-        (Findings(hosts={PG1: HOST, PG2: OLD_HOST}), "failoverd setup"),
-        (Findings(hosts={PG1: OLD_HOST, PG2: HOST}), "failoverd setup"),
         (Findings(hosts={PG1: HOST, PG2: HOST}), None),
         (lacking("other"), None),
         (differing("output_plugin_libraries", "pgoutput"), "output_plugin_libraries"),

@@ -87,9 +87,8 @@ def test_crashed_standby_is_restarted_as_a_standby():
         down_standby(control=ControlState.SHUT_DOWN_IN_RECOVERY, postmaster_pid=None),
         down_standby(postmaster_pid=None),
         down_standby(guard=Guard.NONE),
-        down_standby(GateState.UNSUPPORTED),
     ],
-    ids=["fast shutdown", "immediate shutdown", "no standby.signal", "old host program"],
+    ids=["fast shutdown", "immediate shutdown", "no standby.signal"],
 )
 def test_standby_is_not_restarted_if_stopped_on_purpose_or_unsafe_to_start(stopped):
     assert restarted_nodes(healthy_cluster(PAIR).sees(primary(), stopped)) == []

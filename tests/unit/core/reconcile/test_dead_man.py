@@ -43,7 +43,6 @@ from tests.support.builders import (
     dead,
     gone,
     healthy,
-    older,
     sender,
     streaming,
     watching,
@@ -131,16 +130,10 @@ def test_new_cluster_is_armed_in_epoch_zero_so_that_its_first_failover_is_incide
     assert daemon.machine.next_epoch == 1
 
 
-@pytest.mark.parametrize("owned", [(True, False), (False, True), (None, False), (False, None)])
-def test_epoch_zero_is_not_claimed_from_another_daemon_or_on_an_older_host_program(owned):
+@pytest.mark.parametrize("owned", [(True, False), (False, True)])
+def test_epoch_zero_is_not_claimed_from_another_daemon(owned):
     daemon = sees_hosts(started_before_hosts_answer(0), *owned)
     assert [ask.epoch for ask in daemon.asked(ArmDeadMan)] == [1]
-
-
-def test_arming_leaves_epoch_zero_once_the_host_program_is_an_older_one():
-    daemon = armed_in_epoch_zero()
-    daemon.answered(ArmDeadMan, FAILED)
-    assert [ask.epoch for ask in sees_hosts(daemon, None, None).asked(ArmDeadMan)] == [1]
 
 
 def test_daemon_in_epoch_zero_overtakes_a_later_one_only_when_it_starts():
@@ -173,34 +166,9 @@ def test_not_armed_if_failover_would_need_salvage(names, is_armed):
     assert ("may lack acknowledged commits" in why) != is_armed
 
 
-def test_older_switch_names_only_standbys_streaming_from_primary():
-    daemon = watching(THREE, primary=older(well(PG3)))
-    assert daemon.asked(ArmDeadMan)[0].standbys == {PG3}
-
-
 def test_names_only_configured_standbys():
     listed = replace(TRIO, dead_man=DeadManPolicy(5.0, frozenset({PG2})))
     assert watched(listed, PG2, PG3).asked(ArmDeadMan)[0].standbys == {PG2}
-
-
-def test_older_switch_names_priority_never_standby_only_if_configured():
-    primary = older(well(PG2, PG3))
-    never = {**TRIO.nodes, PG3: replace(TRIO.nodes[PG3], never=True)}
-    by_default = replace(THREE, nodes=never)
-    assert watching(by_default, primary=primary).asked(ArmDeadMan)[0].standbys == {PG2}
-    listed = replace(by_default, dead_man=DeadManPolicy(5.0, frozenset({PG2, PG3})))
-    assert watching(listed, primary=primary).asked(ArmDeadMan)[0].standbys == {PG2, PG3}
-
-
-def test_older_switch_is_not_armed_if_application_name_is_shared_with_unnamed_standby():
-    never = {**TRIO.nodes, PG3: replace(TRIO.nodes[PG3], never=True)}
-    senders = tuple(replace(sender(n), application_name="walreceiver") for n in (PG2, PG3))
-    primary = older(healthy(senders=senders))
-    daemon = watching(replace(THREE, nodes=never), primary=primary)
-    assert daemon.asked(ArmDeadMan) == []
-    assert "application_name" in why_not_armed(daemon.machine, daemon.now, daemon.policy)
-    both = watching(THREE, primary=primary)
-    assert both.asked(ArmDeadMan)[0].standbys == {PG2, PG3}
 
 
 @pytest.mark.parametrize("mode", [Mode.OBSERVE, Mode.MANUAL])
@@ -208,12 +176,6 @@ def test_not_armed_outside_automatic_mode(mode):
     daemon = watched(replace(BOTH, mode=mode))
     assert daemon.asked(ArmDeadMan) == []
     assert f"mode is {mode}" in why_not_armed(daemon.machine, daemon.now, daemon.policy)
-
-
-def test_older_switch_is_not_armed_without_streaming_standby():
-    daemon = watching(BOTH, primary=older(healthy()))
-    assert daemon.asked(ArmDeadMan) == []
-    assert "no standby" in why_not_armed(daemon.machine, daemon.now, daemon.policy)
 
 
 def test_not_armed_if_expected_loss_exceeds_limit():

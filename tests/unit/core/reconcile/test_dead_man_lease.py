@@ -155,6 +155,16 @@ def test_lease_that_a_keeper_may_extend_is_inherited_only_on_its_host(host, can_
     assert cluster.sees(gone(), witness()).machine.dead_man.can_prove is can_prove
 
 
+def test_stored_switch_without_a_lease_proves_nothing_and_is_armed_again():
+    cluster = leased_cluster()
+    stored = replace(cluster.machine.dead_man, lease=False)
+    assert not stored.can_prove
+    cluster.machine = replace(cluster.machine, dead_man=stored)
+    cluster = cluster.restarted(10).sees(gone(), witness())
+    assert (cluster.machine.dead_man.can_prove, cluster.machine.dead_man.marker) == (False, "")
+    assert cluster.asked(ArmDeadMan)
+
+
 def test_lease_is_armed_again_when_a_keeper_is_added():
     cluster = leased_cluster()
     cluster.policy = replace(UNATTENDED, keeper_host="here")

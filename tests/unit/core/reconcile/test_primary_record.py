@@ -24,7 +24,6 @@ from tests.support.builders import (
     WORDS,
     gone,
     healthy,
-    older,
     proof,
     view,
 )
@@ -55,18 +54,6 @@ def test_record_names_every_other_node_and_is_written_once():
 def test_watcher_may_restart_a_crashed_primary_only_if_the_daemon_may(changes, restarts):
     (request,) = gated_cluster(replace(PAIR, **changes)).asked(WriteRecord)
     assert request.restarts is restarts
-
-
-def older_cluster(policy=UNATTENDED):
-    """Return a daemon whose hosts have start gates, but a program that keeps no record."""
-    cluster = Cluster(policy)
-    for _ in range(3):
-        cluster.sees(*(on_host(older(node)) for node in nodes_of(policy))).set_gates()
-    return cluster
-
-
-def test_older_host_program_gets_no_record():
-    assert older_cluster().machine.primary_record is None
 
 
 def test_observer_writes_no_record():
@@ -188,16 +175,9 @@ def test_fence_command_is_repeated_once_after_the_freeze():
 
 
 @pytest.mark.parametrize(
-    ("has_record", "kind", "method"),
-    [
-        (True, ProofKind.POWERED_OFF, "agent"),
-        (True, ProofKind.VOUCHED, ""),
-        (False, ProofKind.VOUCHED, "command"),
-    ],
+    ("kind", "method"), [(ProofKind.POWERED_OFF, "agent"), (ProofKind.VOUCHED, "")]
 )
-def test_fence_is_not_repeated_if_the_peers_cannot_have_restarted_the_node(
-    has_record, kind, method
-):
-    cluster = recorded(gated_cluster(PAIR)) if has_record else older_cluster(PAIR)
+def test_fence_is_not_repeated_if_the_peers_cannot_have_restarted_the_node(kind, method):
+    cluster = recorded(gated_cluster(PAIR))
     fenced_before_the_freeze(cluster, kind, method)
     assert cluster.asked(Salvage)

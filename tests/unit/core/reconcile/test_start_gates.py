@@ -39,9 +39,12 @@ def test_installed_gates_are_closed_on_every_node(mode):
     assert requests(with_open_gates(replace(PAIR, mode=mode))) == {PG1: True, PG2: True}
 
 
-@pytest.mark.parametrize("gate", [GateState.NONE, GateState.UNSUPPORTED])
-def test_host_without_a_gate_gets_no_request_to_close_it(gate):
-    cluster = Cluster(PAIR).sees(primary(gate), standby(gate)).sees(primary(gate), standby(gate))
+def test_host_without_a_gate_gets_no_request_to_close_it():
+    cluster = (
+        Cluster(PAIR)
+        .sees(primary(GateState.NONE), standby(GateState.NONE))
+        .sees(primary(GateState.NONE), standby(GateState.NONE))
+    )
     assert (requests(cluster), cluster.machine.gates) == ({}, {})
 
 

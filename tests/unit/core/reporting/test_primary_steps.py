@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import ControlState, GateState, Guard, Outcome
+from failoverd.core.facts.cluster import ControlState, GateState, Outcome
 from failoverd.core.state.effects import Restart
 from failoverd.core.state.results import NODE_UNSEEN
 from tests.support.builders import (
@@ -21,7 +21,7 @@ from tests.support.builders import (
     sender,
     watching,
 )
-from tests.support.failover_stages import NEW_PRIMARY, failed_over
+from tests.support.failover_stages import NEW_PRIMARY
 from tests.support.unattended import (
     Cluster,
     detached_standby,
@@ -95,13 +95,6 @@ def test_promoted_node_is_turned_off_before_the_old_primary_is_repaired(old_prim
     way = way_out_of(lasting(daemon, old_primary, silent_successor))
     assert (lines_of(way)[0], way.steps[1].node) == ("keep_off pg2", "pg1")
     assert "only pg2 has" in way.steps[0].risk
-
-
-def test_update_of_an_older_host_program_also_covers_one_that_setup_did_not_install():
-    fenced = on_host(dead(guard=Guard.OURS), wal_timeline=None)
-    update, *_ = way_out_of(lasting(failed_over().sees(fenced, NEW_PRIMARY), fenced, gone())).steps
-    assert update.command == "failoverd setup"
-    assert update.detail.endswith("failoverd host-program pg1")
 
 
 def test_long_shutdown_behind_a_rejecting_firewall_has_a_step():

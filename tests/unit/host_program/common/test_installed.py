@@ -12,7 +12,7 @@ import pytest
 from failoverd.host_program import program as program_module
 from failoverd.host_program.program import NEWER_ARGUMENTS, installed, names, program, verbs
 from tests.support.installed_program import install
-from tests.support.releases import OLDEST_HOST_PROGRAM, PREVIOUS, host_program_before
+from tests.support.releases import PREVIOUS, host_program_before
 
 REQUEST = "timeout -k 2 5 sh -s"
 PINS = {
@@ -75,9 +75,8 @@ def test_unknown_argument_from_newer_daemon_is_ignored(file, monkeypatch):
     assert ask(file, REQUEST, request).stdout == ask(file, REQUEST, program(PLAIN)).stdout
 
 
-@pytest.mark.parametrize("commit", [OLDEST_HOST_PROGRAM, PREVIOUS.commit], ids=["oldest", "last"])
-def test_previous_releases_program_answers_this_daemon(file, commit):
-    file.write_bytes(host_program_before(PINS, commit))
+def test_previous_releases_program_answers_this_daemon(file):
+    file.write_bytes(host_program_before(PINS, PREVIOUS.commit))
     request = program({**PLAIN, **dict.fromkeys(NEWER_ARGUMENTS, "")})
     assert "no data directory at /nowhere/data" in ask(file, REQUEST, request).stdout.decode()
 

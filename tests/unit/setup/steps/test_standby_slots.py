@@ -9,7 +9,7 @@ import pytest
 
 from failoverd.host_program.program import utilities_for
 from failoverd.setup.steps.standby_slots import slot_steps, slot_warnings
-from tests.support.inspected_hosts import pair, steps_for
+from tests.support.inspected_hosts import pair
 
 RECORD = "/data/max_slot_wal_keep_size.record"
 SLOT = [("pg1", "the replication slot pg2"), ("pg2", "primary_slot_name = pg2")]
@@ -36,16 +36,6 @@ def test_slots_get_half_of_the_usable_space(file_system, room_mb):
     script = f"{utilities_for('slot_room_mb')}stat() {{ echo {file_system}; }}; slot_room_mb /"
     result = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False)
     assert result.stdout.strip() == room_mb
-
-
-@pytest.mark.parametrize(
-    ("limit", "script", "is_recorded"),
-    [("2149MB", {"sets_odd_limits": "yes"}, True), ("2149MB", {}, False),
-     ("5GB", {"sets_odd_limits": "yes"}, False)],
-)  # fmt: skip
-def test_odd_limit_is_recorded_only_while_an_earlier_script_is_replaced(limit, script, is_recorded):
-    steps = steps_for(pair({}, {"slot_limit": limit}, **script))
-    assert any(RECORD in step.title for step in steps) is is_recorded
 
 
 def test_operators_limit_and_slot_are_kept():
