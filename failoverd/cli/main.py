@@ -6,6 +6,7 @@ import contextlib
 import importlib
 import json
 import sys
+from collections import UserDict
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -65,6 +66,23 @@ REPORT_ON_THE_FILE = frozenset({"reload", "diff"})
 """The other commands whose result would be taken for one about the file that -c names."""
 
 
+_RENAMED = {"list_nodes": "list", "set_settings": "set", "reload_configuration": "reload"}
+"""The functions whose command has another name than click would give it."""
+
+
+def _command_name(entry: str) -> str:
+    function = entry.partition(".")[2]
+    return _RENAMED.get(function, function.replace("_", "-"))
+
+
+class _Commands(UserDict[str, Any]):
+    """Maps each command's name to its entry in SECTIONS, and imports the command on access."""
+
+    def __getitem__(self, name: str) -> Any:
+        module, function = self.data[name].split(".")
+        return getattr(importlib.import_module(f"failoverd.cli.{module}"), function)
+
+
 class CommandGroup(click.Group):
     def main(self, args: Sequence[str] | None = None, *more: Any, **options: Any) -> Any:
         global_options, rest = split_global_options(sys.argv[1:] if args is None else args)
@@ -96,7 +114,7 @@ class CommandGroup(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002 - click passes it
         for title, entries in SECTIONS.items():
-            commands = map(_load_command, entries)
+            commands = (self.commands[_command_name(entry)] for entry in entries)
             rows = [(str(command.name), command.get_short_help_str(200)) for command in commands]
             with formatter.section(title):
                 formatter.write_dl(rows)
@@ -132,7 +150,11 @@ def host_program(obj: Context, node: str) -> None:
     click.echo(installed_program(detected, node), nl=False)
 
 
-@click.group(cls=CommandGroup, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(
+    cls=CommandGroup,
+    commands=_Commands({_command_name(e): e for entries in SECTIONS.values() for e in entries}),
+    context_settings={"help_option_names": ["-h", "--help"]},
+)
 @click.version_option(__version__, prog_name="failoverd")
 @click.option("-c", "--config", help="Configuration file [/etc/failoverd/config.yaml].")
 @click.option("--socket", help="Path of the daemon's control socket.")
@@ -294,15 +316,3 @@ def demo(*, fault: str, keep: bool, postgres: Path | None) -> None:
     from failoverd.demo.demonstration import demonstrate
 
     sys.exit(demonstrate(fault, keep=keep, directory=postgres))
-
-
-def _load_command(entry: str) -> click.Command:
-    """Return the command that an entry of SECTIONS names."""
-    module, function = entry.split(".")
-    command: click.Command = getattr(importlib.import_module(f"failoverd.cli.{module}"), function)
-    return command
-
-
-for entries in SECTIONS.values():
-    for entry in entries:
-        cli.add_command(_load_command(entry))
