@@ -53,13 +53,6 @@ is_done() {
 		{ [ -z "$starts" ] || { systemctl is-enabled --quiet "$socket" && systemctl is-active --quiet "$socket"; }; }
 }
 
-# install_file PATH MODE OWNER: write standard input to the file, atomically and durably.
-install_file() {
-	(umask 022 && create_directory "${1%/*}")
-	replace_file "$@"
-	! command -v restorecon >/dev/null || restorecon "$1"
-}
-
 give_up() {
 	echo "$1" >&2
 	exit 1

@@ -19,8 +19,8 @@ restore_label() {
 	case $(stat -c %C "$1" 2>/dev/null) in *:postgresql_*) ;; *) restorecon "$1" ;; esac
 }
 
-# install_file MODE OWNER BASE64 PATH: a file that differs is kept with the suffix .before-failoverd.
-install_file() {
+# install_copy MODE OWNER BASE64 PATH: a file that differs is kept with the suffix .before-failoverd.
+install_copy() {
 	(umask 022 && create_directory "${4%/*}")
 	printf '%s' "$3" | base64 -d >/dev/null # The pipe below would hide an error.
 	printf '%s' "$3" | base64 -d | write_draft "$4" "$1" "$([ "$(id -u)" != 0 ] || echo "$2")"
@@ -50,7 +50,7 @@ act() {
 		[ -z "$directory" ] || make_directory "$directory" 755
 	done
 	printf '%s\n' "$content" | while read -r mode owned_by encoded file; do
-		[ -z "$file" ] || install_file "$mode" "$owned_by" "${encoded#=}" "$file"
+		[ -z "$file" ] || install_copy "$mode" "$owned_by" "${encoded#=}" "$file"
 	done
 	[ -n "$unit" ] || return 0
 	case $(systemctl is-enabled "$unit" 2>/dev/null) in

@@ -43,13 +43,6 @@ is_done() {
 		[ "$(cat "$shutdown_file" 2>/dev/null)" = "$shutdown_text" ] && [ "$(cat "$session_drop_in" 2>/dev/null)" = "$session_text" ]
 }
 
-# install_file PATH MODE: write standard input to the file, atomically and durably.
-install_file() {
-	(umask 022 && create_directory "${1%/*}")
-	replace_file "$1" "$2"
-	! command -v restorecon >/dev/null || restorecon "$1"
-}
-
 act() {
 	printf '%s' "$content" | install_file "$path" 755
 	# A new standby has no data yet. Its first start registers it.

@@ -33,9 +33,11 @@ KEEPER_RULE = 'host replication "'
 """How the keeper's pg_hba.conf rule begins. The rules for the nodes also name a database."""
 _HELPERS = {
     Kind.AUTHORIZED_KEY: ["sshd"],
+    Kind.HEALTH_RESPONDER: ["install_file"],
     Kind.MOVE_ASIDE: ["stop"],
     Kind.OLD_VERSION: ["stop"],
     Kind.RETIRE: ["stop"],
+    Kind.START_GATE: ["install_file"],
 }
 """Maps a kind of step to the helper scripts that must be sent with its own."""
 _ONLY_FOR_ACTING = ("content", "server_content", "statements", "secret", "role_secret")
