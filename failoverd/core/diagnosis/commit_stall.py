@@ -8,6 +8,7 @@ failure unless `_is_excused` or `_works` names it.
 from __future__ import annotations
 
 import math
+from dataclasses import dataclass
 
 from failoverd.core.diagnosis.calibration import same_start
 from failoverd.core.diagnosis.diagnosis import (
@@ -44,12 +45,13 @@ STEADY_S = 5.0
 """How long the primary must work without a break to end a stall. A stray success does not."""
 
 LOST_AFTER_S = 10.0
-"""After this much silence, a hung or unreachable primary is left to the rules for those."""
+"""After this much silence, a hung or unreachable primary is judged by its diagnosis instead."""
 
 STANDBY_FIT_S = 3.0
 """How long a standby's disk must have worked. A shared disk may return to it a moment sooner."""
 
 TESTED_WITHIN_S = 8.0
+"""How long the test of a standby's disks may take before that standby counts as unfit."""
 
 LONGEST_GAP_S = 8.0
 """A longer gap between polls, as after a suspend of failoverd's host, restarts the clock."""
@@ -61,35 +63,76 @@ BUSY_COMMITS_A_SECOND, BUSY_WAL_BYTES_A_SECOND = 5, 1 << 20
 """At these rates, the primary counts as working for the whole time between two polls."""
 
 
+@dataclass(frozen=True, slots=True)
+class _Round:
+    """What the latest probes say about commits."""
+
+    at: Instant
+    has_failed: bool
+    """Whether our own login or test commit has failed."""
+    is_excused: bool
+    works: bool
+    """Whether applications may be served, even if our own test has failed."""
+
+
 def track_commit_stall(view: PrimaryView) -> CommitStall | None:
     """Return the current stall, given the latest probes of any node."""
-    stall, primary, policy = view.memory.commit_stall, view.primary, view.policy
-    has_failed = not (primary.held.ok and primary.fresh.ok) or has_write_failed(primary, policy)
-    if stall is None and not has_failed:
+    stall, policy = view.memory.commit_stall, view.policy
+    latest = _judge_round(view)
+    if latest is None:
         return None
-    # Once the stall is certain, a veto has to last like a success. One probe may show it by chance.
+    if stall is None:
+        if latest.works:
+            return None
+        stall = CommitStall(min(_start(view), latest.at), latest.at)
+    elif latest.at - stall.seen_at > max(LONGEST_GAP_S, 3 * (policy.interval_s + policy.timeout_s)):
+        return None if latest.works else CommitStall(latest.at, latest.at)
+    stall = _advance_clock(stall, latest, view)
+    if stall is None:
+        return None
+    unfit = unfit_standbys(view.view, view.memory, policy)
+    if unfit and all(report.name in unfit for report in view.standbys if report.is_standby):
+        stall = replace(stall, unfit_at=stall.seen_at)
+    limit_s = policy.max_commit_stall_s
+    is_due = limit_s is not None and stall.lasted_s >= limit_s and not latest.works
+    return replace(stall, is_due=is_due and has_fit_standby(stall))
+
+
+def _judge_round(view: PrimaryView) -> _Round | None:
+    """Return what the probes show, or None if there is no stall to time."""
+    primary = view.primary
+    has_failed = not (primary.held.ok and primary.fresh.ok)
+    has_failed = has_failed or has_write_failed(primary, view.policy)
+    if view.memory.commit_stall is None and not has_failed:
+        return None
+    # One probe may show an excuse by chance. Once the stall is certain, an excuse therefore counts
+    # only as a round that works, and must last to end the stall.
     is_excused = _is_excused(view)
     if is_excused and not view.memory.is_stalled:
         return None
-    now = max(report.began_at for report in view.view.nodes.values())
-    works = is_excused or not has_failed or _works(view, now)
-    if stall is None:
-        if works:
-            return None
-        stall = CommitStall(min(_start(view), now), now)
-    elif now - stall.seen_at > max(LONGEST_GAP_S, 3 * (policy.interval_s + policy.timeout_s)):
-        return None if works else CommitStall(now, now)
-    now = max(now, stall.seen_at)
+    at = max(report.began_at for report in view.view.nodes.values())
+    return _Round(at, has_failed, is_excused, is_excused or not has_failed or _works(view, at))
+
+
+def _advance_clock(stall: CommitStall, latest: _Round, view: PrimaryView) -> CommitStall | None:
+    """Add the time since the last round to the stall, or return None if the stall has ended.
+
+    The clock never runs backwards, and `worked_s` is the part of the time since the stall's start
+    for which there is evidence of commits. The stall ends once that part is over half, or once
+    commits have worked for STEADY_S without a break.
+    """
+    primary, policy, has_failed, works = view.primary, view.policy, latest.has_failed, latest.works
+    now = max(latest.at, stall.seen_at)
     # While the next test hangs, the last success says nothing about the present. A standby does.
     late_s = now - primary.began_at - policy.interval_s
-    is_vouched_for = is_excused or any(_shows_commits(r, view, now) for r in view.standbys)
+    is_vouched_for = latest.is_excused or any(_shows_commits(r, view, now) for r in view.standbys)
     is_credited = works and (has_failed or is_vouched_for or late_s <= policy.timeout_s / 2)
     worked_s = stall.worked_s + (now - stall.seen_at if is_credited else 0.0)
     has_paused = primary.held.ok and (late_s > SLOW_COMMIT_S or has_write_failed(primary, policy))
     is_unbroken = works and (is_vouched_for or not has_paused)
     works_since = (stall.works_since or stall.seen_at) if is_unbroken else None
     if stall.works_for_others and not works and not primary.is_slow:
-        # The last commits of a burst have shown in the polls for a while after its end.
+        # The polls keep showing a burst's last commits after its end, so take that credit back.
         worked_s = max(0.0, worked_s - policy.interval_s)
     has_relapsed = stall.has_relapsed or (stall.works_since is not None and not works)
     steady_s = STEADY_S + (policy.interval_s + policy.timeout_s if has_failed else 0.0)
@@ -101,13 +144,7 @@ def track_commit_stall(view: PrimaryView) -> CommitStall | None:
     ):
         return None
     stall = CommitStall(stall.since, now, worked_s, works_since, stall.unfit_at, has_relapsed)
-    stall = replace(stall, works_for_others=works and has_failed)
-    unfit = unfit_standbys(view.view, view.memory, policy)
-    if unfit and all(report.name in unfit for report in view.standbys if report.is_standby):
-        stall = replace(stall, unfit_at=now)
-    limit_s = policy.max_commit_stall_s
-    is_due = limit_s is not None and stall.lasted_s >= limit_s and not works
-    return replace(stall, is_due=is_due and has_fit_standby(stall))
+    return replace(stall, works_for_others=works and has_failed)
 
 
 def has_fit_standby(stall: CommitStall) -> bool:
