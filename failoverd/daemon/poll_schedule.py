@@ -47,7 +47,7 @@ be reported within 30 s.
 """
 
 AWAIT_PACE_S = 2.0
-"""How long a late answer puts off a routine host probe, until others show the host's pace."""
+"""How long a late answer postpones a routine host probe, so that more answers can arrive."""
 
 EXPLAIN_STALL_AFTER_POLLS = 3
 """When to read the log of a standby that has stopped streaming. It has tried again by then."""
@@ -152,7 +152,7 @@ class PollSchedule:
     ) -> Attention:
         """Return the probes to run in the poll that starts now.
 
-        `is_session_open` is whether the persistent session on the primary is.
+        `is_session_open` says whether the persistent session on the primary is open.
         """
         primary = machine.memory.primary
         calm = is_calm(machine.state)
@@ -269,7 +269,8 @@ def poll_interval_s(pace: Pace, now: Instant, machine: Machine, policy: Policy) 
 def _is_lock_news(machine: Machine, tested_at: Instant) -> bool:
     """Return whether a standby's lock is newer than the last test of a login to the primary.
 
-    It has probably come from there. Otherwise the dead-man switch is disarmed for that standby.
+    The standby has probably replayed the lock from the primary, which a new login would show.
+    Without that evidence, the dead-man switch would be disarmed because of the standby.
     """
     since = machine.dead_man_unlike_since
     is_newer = since is not None and tested_at < since

@@ -26,7 +26,10 @@ MOST_UNANSWERED = 2
 """How many logins and abandoned statements keep a routine caller from logging in."""
 
 SECOND_LOGIN_AFTER_S = 3.0
-"""How long probes share an unanswered login. A second one shows whether only the first is stuck."""
+"""How long probes wait for an unanswered login before they start a second one.
+
+The second login shows whether only the first is stuck.
+"""
 
 
 class Purpose(enum.Enum):
@@ -156,10 +159,10 @@ REST_PER_CALL, LONGEST_REST_S = 30, 120.0
 """A host rests this many times as long as an inspection takes, which bounds their share of it."""
 
 LEAST_REST_PER_CALL = 3
-"""The same for a call that is wanted soon."""
+"""Before an urgent call, a host rests only this many times as long as an inspection takes."""
 
 SLOW_PROBE_S = 1.0
-"""How long the probe of a host takes that counts as slow."""
+"""A host counts as slow if its probe takes longer than this."""
 
 SLOW_HOST_PATIENCE_S = 15.0
 """How much longer a slow host that is up may take for a call. A repetition would be no quicker."""
@@ -181,7 +184,7 @@ class HostBudget:
         self._server_lagged_at = now
 
     def is_slow(self, now: Instant) -> bool:
-        """Return whether the host is slow, or its server was lately. That may since have died."""
+        """Return whether the host is slow, or its server was slow lately, even if it has died."""
         return now - self._server_lagged_at < REMEMBERED_S or self.probe_s > SLOW_PROBE_S
 
     @property

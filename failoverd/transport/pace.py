@@ -10,10 +10,13 @@ SLOW_S = 0.2
 """An answer is slow if it takes this much longer than the network needs."""
 
 STRAINED_S, STRAINED_ANSWERS, RECENT_ANSWERS = 0.04, 3, 6
-"""A host at its CPU quota shows earlier: this many of the recent answers have this delay."""
+"""A server is strained if three of its last six answers had this delay.
+
+That reveals a host at its CPU quota before any answer is slow.
+"""
 
 OVERLOADED_S = 0.4
-"""The delay from which a host may not keep a lease, whose renewal takes four answers."""
+"""A host with this delay may lose its lease, because a renewal needs four answers."""
 
 REMEMBERED_S = 60.0
 LASTING_ANSWERS = 3
@@ -21,7 +24,10 @@ LASTING_ANSWERS = 3
 
 TIMEOUT_PER_DELAY, LONGEST_TIMEOUT_S = 4, 5.0
 DECAY_PER_ANSWER, DECAY_PER_TIMEOUT = 0.85, 0.5
-"""How fast a longer timeout returns to the configured one. A hang must not profit from it."""
+"""How fast a lengthened timeout returns to the configured one.
+
+Timeouts shorten it fastest, so that a server that was slow is not allowed to hang for long.
+"""
 
 FIRST_SLOWDOWN, LONGEST_FIRST_INTERVAL_S = 3, 25.0
 """How the first sign of slowness lengthens an interval. Safeguards are still seen within 30 s."""
@@ -100,7 +106,7 @@ class Pace:
         return self.is_slow(now) and self._prompt_answers >= RECOVERY_ANSWERS
 
     def is_overloaded(self, now: Instant) -> bool:
-        """Return whether answers are very slow. If the server is strained, one such is enough."""
+        """Return whether several answers were very slow, or one was on a strained server."""
         delays = (delay_s for at, delay_s in self._slow_answers if now - at < REMEMBERED_S)
         if self.is_strained:
             return max(delays, default=0.0) >= OVERLOADED_S

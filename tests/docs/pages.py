@@ -8,7 +8,7 @@ from pathlib import Path
 from failoverd.core.diagnosis.diagnosis import ROWS
 from failoverd.core.readiness.checks import NAMES
 from failoverd.core.readiness.checks import ROWS as CHECKS
-from failoverd.core.readiness.concerns import Concern, Weight
+from failoverd.core.readiness.concerns import Weight
 from failoverd.core.readiness.recovery_time import MEANING
 from failoverd.core.readiness.server_checks import SETTINGS, concern_of_setting
 from failoverd.core.state.effect_traits import TRAITS
@@ -67,27 +67,22 @@ def with_part(page: str, name: str, part: Callable[[], str]) -> str:
     return f"{before}{begin}\n{part()}\n{end}{after}"
 
 
-DEGRADES = {Weight.HAZARD: "yes", Weight.POLLED: "by the polls", Weight.CAUTION: "no"}
+DEGRADES = {Weight.HAZARD: "yes", Weight.POLLED: "yes", Weight.CAUTION: "no"}
 
 
-def warnings() -> str:
-    """Return the rows of a table that says for each kind of warning whether it degrades."""
-    groups: dict[tuple[str, Weight], list[Concern]] = {}
-    for concern in declared_concerns():
-        groups.setdefault((concern.check, concern.weight), []).append(concern)
-    return "\n".join(
-        f"| `{name}` | {word} | {' '.join(c.text.format(node='pg2') for c in group)} |"
-        for name in NAMES
-        for weight, word in DEGRADES.items()
-        if (group := groups.get((name, weight)))
-    )
+def degrading_warnings(check: str) -> str:
+    """Return the faults for which this check warns, and which degrade the verdict."""
+    concerns = (c for c in declared_concerns() if c.check == check)
+    texts = (c.text.format(node="pg2") for c in concerns if c.weight is not Weight.CAUTION)
+    return " ".join(dict.fromkeys(texts))
 
 
 def readiness() -> str:
     """Return the page that lists the readiness checks, the fault kinds and harmful settings."""
     means = (" ".join((row.judge.__doc__ or "").split()) for row in CHECKS)
     checks = "\n".join(
-        f"| `{name}` | {meaning} |" for name, meaning in zip(NAMES, means, strict=True)
+        f"| `{name}` | {meaning} | {degrading_warnings(name)} |"
+        for name, meaning in zip(NAMES, means, strict=True)
     )
     faults = "\n".join(f"| `{fault}` | {meaning} |" for fault, meaning in MEANING.items())
     settings = "\n".join(
@@ -105,7 +100,7 @@ something else failed first.
 The daemon runs the same checks every five minutes and right after a change of roles, but never
 during a failover. It publishes the result as the metric `failoverd_ready`. So that it notices a
 repair soon, it repeats the checks every 45 s while one fails, and for 15 minutes after a warning
-has degraded [the verdict](monitoring.md#the-verdict). It runs the [rehearsals](rehearsals.md) only
+has degraded [the verdict](monitoring.md#the-verdict). It runs the [rehearsals](#rehearsals) only
 once an hour, like the steps whose cost grows with the number of tables and indexes.
 
 A check that times out never passes. It shows its last completed result and that result's age, as a
@@ -113,8 +108,10 @@ failure if it was one, and otherwise as a warning. A stop, restart, reload or ch
 discards that result. The verdict is degraded if a rehearsal, a comparison of the nodes, or the test
 of a host's programs, disks or configuration has not completed for two hours (`overdue` in JSON).
 
-| check | passes if |
-|---|---|
+In the last column, pg2 stands for any node.
+
+| check | passes if | warnings that [degrade the verdict](#which-warnings-degrade-the-verdict) |
+|---|---|---|
 {checks}
 
 ## Which warnings degrade the verdict
@@ -132,14 +129,6 @@ fencing method or a warning that is over 15 minutes old.
 A warning does not count on a node in maintenance. On a node with `priority: never`, it does not
 count if it would matter only to a primary. To accept a check's warnings, add `warning:CHECK` to
 [`accept_differences`](differences.md#accepting-a-difference).
-
-In this table, pg2 stands for any node. "By the polls" means that the fault degrades the verdict
-even without the check, because the regular probes see it. A check that is not listed has no
-warning of its own.
-
-| check | degrades | the fault and, if it does not degrade the verdict, why not |
-|---|---|---|
-{warnings()}
 
 ## The longest outage
 
@@ -160,10 +149,24 @@ timed out.
 |---|---|---|---|
 {settings}
 
-## Every action and its rehearsal
+## Rehearsals
 
-This table says how failoverd [tries each of its actions](rehearsals.md) in advance, and which
-checks report the result.
+`check` *rehearses* the steps of a failover: each host tries them harmlessly, with the real
+credentials and over the real network path. Only a [drill](switchover.md#rehearse-a-failover) really
+promotes a standby.
+
+- Each node logs in to the others as it would after a failover, with
+  `application_name='failoverd rehearsal'`. If a new primary refuses a standby's own credentials
+  after a real failover, that standby permanently gets those of the `replication` role.
+- A trial postmaster loads the configuration, the libraries and the TLS files, and exits before it
+  opens a socket. It cannot find damaged data, and skips the TLS files if `ssl_passphrase_command`
+  is set.
+- Each node's settings are judged as they would apply after a change of roles or a reboot. Nothing
+  is archived, so `check` cannot show that your repository accepts writes.
+
+After a real failover or switchover, failoverd verifies that the new primary has the old one's table
+data and slots, and that it archives. The results are in the report (`handover` in JSON), and a
+failure is [notified](monitoring.md#notifications).
 
 {rehearsals()}
 """

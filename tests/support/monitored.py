@@ -15,7 +15,6 @@ ROOT = Path(__file__).parents[2]
 RULES = ROOT / "deploy" / "prometheus" / "failoverd.rules.yml"
 ALERTMANAGER = RULES.with_name("failoverd.alertmanager.yml")
 DASHBOARD = ROOT / "deploy" / "grafana" / "failoverd.json"
-RUNBOOKS = ROOT / "docs" / "runbooks"
 SELECTOR = re.compile(r"(failoverd_\w+)(?:\{([^}]*)\})?")
 MATCHER = re.compile(r'(\w+)(=~|!~|!=|=)"([^"]*)"')
 GROUPED = re.compile(r"\bby \(([^)]*)\)")

@@ -198,7 +198,7 @@ CONFIRMED_BY_HAND = caution(
 )
 STALLS_BY_HAND = caution(
     "not_covered",
-    "With `max_commit_stall` off, you have chosen to replace by hand a primary that cannot commit.",
+    "You have turned `max_commit_stall` off, so a primary that cannot commit waits for you.",
 )
 READ_ONLY_DATABASE = hazard("writable_databases", "A database is set read-only.")
 BYPASSES_SYNC = hazard("synchronous_commit", "Some commits bypass synchronous replication.")
@@ -231,7 +231,8 @@ NO_GATE = caution(
 )
 GATE_INCOMPLETE = polled("start_gate", "A part of an installed gate has gone missing.")
 TUNNEL_STOPS_FIRST = caution(
-    "start_gate", "A shutdown stops a VPN tunnel first, which matters only if the cluster uses it."
+    "start_gate",
+    "A shutdown would stop a VPN tunnel too early, but the cluster may not use that tunnel.",
 )
 NO_SHUTDOWN_UNIT = caution(
     "start_gate",

@@ -36,7 +36,7 @@ _SPELLINGS = {"true": "on", "yes": "on", "1": "on", "0s": "0", "0ms": "0", "0min
 
 
 def other_role(survey: Survey, node: NodeName) -> Check | None:
-    """The node's settings and files would [work in the other role](rehearsals.md#the-other-role).
+    """The node's settings and files would work in the other role.
 
     It would also come up in its present role after a reboot.
     """

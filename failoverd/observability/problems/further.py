@@ -167,7 +167,7 @@ def asynchronous_commits(facts: VerdictFacts) -> Iterator[Problem]:
         return
     is_unset = parse_setting(server.synchronous_standby_names) is None
     if is_unset and (sentence := _guarantee_gap(machine, facts.policy)):
-        loss = f"Returning to a standby's data loses the commits that {primary} acknowledges now."
+        loss = f"If you go back to a standby's data, you lose what {primary} commits meanwhile."
         detail = loss if machine.is_held else ""
         yield Problem(Kind.ASYNCHRONOUS, Level.DEGRADED, sentence, detail=detail)
 

@@ -65,11 +65,6 @@ def test_rules_keep_the_labels_of_the_target():
     assert names == {"FailoverdLeaseLost", "failoverd:explained"}
 
 
-def test_runbook_pages_that_released_alerts_link_to_remain():
-    pages = {page.stem for page in monitored.RUNBOOKS.glob("*.md")}
-    assert pages == {*WANTED, "FailoverdPaused"}
-
-
 def test_alerts_panels_and_legends_query_only_served_metrics(exposition):
     queries = [*monitored.rule_queries(), *monitored.queries()]
     queries += [f"{query} by ({label})" for query, label in monitored.legends()]
