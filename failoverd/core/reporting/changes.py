@@ -24,7 +24,6 @@ from failoverd.core.facts.dead_man import Arming, Phase
 from failoverd.core.failover.fence_proof import is_refuted
 from failoverd.core.failover.sync_setting import has_fallen_back
 from failoverd.core.policy import Mode
-from failoverd.core.reconcile.dead_man import MAX_DISARM_ATTEMPTS
 from failoverd.core.reconcile.logical_slots import has_failover_slots
 from failoverd.core.reporting.change_table import UNWORDED, ChangeTable, LogLevel, StepFacts
 from failoverd.core.reporting.event_sentences import event_message
@@ -85,13 +84,17 @@ def reply(step: StepFacts) -> Messages:
         yield event_message(as_judged(step.event, step.before), step.before)
 
 
+QUIET_DISARM_ATTEMPTS = 10
+"""How many attempts a slow host gets to disarm its switch before a failure is reported."""
+
+
 def _late_release(step: StepFacts) -> Arming | None:
     """Return the switch that a slow host has yet to disarm, unless that has taken too long."""
     match step.event, step.after.dead_man:
         case (
             events.Replied(result=results.EffectFailed(results.RELEASE_LATE)),
             Arming(phase=Phase.DISARMING) as arming,
-        ) if arming.failed < MAX_DISARM_ATTEMPTS:
+        ) if arming.failed < QUIET_DISARM_ATTEMPTS:
             return arming
         case _:
             return None

@@ -10,7 +10,7 @@ from failoverd import clock
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.evidence import CommandRun
 from failoverd.core.policy import StepLimits
-from failoverd.core.reconcile.dead_man import MAX_DISARM_ATTEMPTS
+from failoverd.core.reporting.changes import QUIET_DISARM_ATTEMPTS
 from failoverd.core.state.effects import DisarmDeadMan
 from failoverd.core.state.events import OperatorPause
 from failoverd.effects import dead_man
@@ -57,7 +57,7 @@ async def news_of_attempts(monkeypatch, answer, count, *, is_slow):
 
 @pytest.mark.parametrize("answer", [TIMED_OUT, TOO_LATE], ids=["timeout", "expired"])
 async def test_late_release_is_mentioned_once_and_as_a_failure_if_it_lasts(monkeypatch, answer):
-    first, last = await news_of_attempts(monkeypatch, answer, MAX_DISARM_ATTEMPTS, is_slow=True)
+    first, last = await news_of_attempts(monkeypatch, answer, QUIET_DISARM_ATTEMPTS, is_slow=True)
     assert first == "The dead-man switch on pg1 is not disarmed yet: that host is slow."
     assert last.startswith("Could not disarm")
 

@@ -9,7 +9,7 @@ from failoverd.core.facts.dead_man import Phase
 from failoverd.core.facts.evidence import Evidence, ProofKind
 from failoverd.core.facts.values import Timeline, WallTime
 from failoverd.core.policy import CooldownMode, DeadManPolicy
-from failoverd.core.reconcile.dead_man import ASK_REFUSED_AGAIN_S, MAX_DISARM_ATTEMPTS
+from failoverd.core.reconcile.dead_man import ASK_REFUSED_AGAIN_S
 from failoverd.core.reconcile.dead_man_lease import (
     LAST_PROBE_WITHIN_S,
     arming_to_renew,
@@ -268,7 +268,7 @@ def test_daemon_that_stops_leaves_the_lease_to_another_daemon():
 @pytest.mark.parametrize(("build", "persists"), [(leased_cluster, True), (healthy_cluster, False)])
 def test_failed_release_is_retried_for_as_long_as_the_switch_may_be_running(build, persists):
     cluster = build().told(OperatorPause("dba"))
-    for _ in range(MAX_DISARM_ATTEMPTS):
+    for _ in range(20):
         assert arming_to_renew(cluster.machine) is not None
         cluster.answered(DisarmDeadMan, FAILED).wakes(10)
     assert bool(cluster.asked(DisarmDeadMan)) is persists
