@@ -79,8 +79,10 @@ class _Commands(UserDict[str, Any]):
     """Maps each command's name to its entry in SECTIONS, and imports the command on access."""
 
     def __getitem__(self, name: str) -> Any:
-        module, function = self.data[name].split(".")
-        return getattr(importlib.import_module(f"failoverd.cli.{module}"), function)
+        if isinstance(entry := self.data[name], str):
+            module, function = entry.split(".")
+            self.data[name] = getattr(importlib.import_module(f"failoverd.cli.{module}"), function)
+        return self.data[name]
 
 
 class CommandGroup(click.Group):

@@ -23,6 +23,7 @@ from failoverd.core.reporting.journal_entry import EntryKind
 from failoverd.core.reporting.step_report import report_step
 from failoverd.core.state.effects import Fence, StopMode
 from failoverd.core.state.events import OperatorFailover, Trigger
+from failoverd.core.state.recovery import RestartPhase, ServerRestart
 from failoverd.daemon.dry_run import dry_run_document
 from failoverd.daemon.leadership.interface import leadership_document
 from failoverd.daemon.notifications.notices import notice
@@ -95,6 +96,7 @@ def test_status_document_is_compatible(still_there, journal):
         last.machine,
         scheduled=stored_example("Scheduled"),
         dead_man=stored_example("Arming"),
+        restarts={"pg1": ServerRestart(RestartPhase.GAVE_UP, True, "")},
         targets={TargetName("way"): stored_example("TargetJob")},
         targets_seen={TargetName("way"): stored_example("TargetReport")},
     )
@@ -197,6 +199,7 @@ def test_configuration_schema_is_compatible(still_there):
     ):
         current["$defs"][section.title()]["properties"][key]["default"] = earlier
         current["$defs"]["Cluster"]["properties"][section]["default"][key] = earlier
+    current["$defs"]["Failover"]["properties"]["restart_without_standbys"]["type"] = "boolean"
     still_there("configuration", current)
 
 
@@ -286,7 +289,7 @@ async def test_webhook_request_is_compatible(still_there, tmp_path):
 
 def reply_keys(text):
     """Yield the keys that the script prints with `say KEY VALUE ...` or as `KEY=`."""
-    yield from re.findall(r"(?:\bsay |printf ')([a-z_]+)\b", text)
+    yield from re.findall(r"(?:\bsay |\bsay_oldest_segment |printf ')([a-z_]+)\b", text)
     for pairs in re.findall(r'\bsay((?:[\s\\]+[a-z_]+ "[^"]*")+)', text):
         yield from re.findall(r'([a-z_]+) "[^"]*"', pairs)
 

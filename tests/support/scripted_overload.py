@@ -19,7 +19,7 @@ LOCK_WAIT = LockWait(
 def overloaded() -> Story:
     """Return a story that ends with a pause, while the primary's host shows new WAL."""
     story = Story().all_well()
-    armed = Arming(PG1, frozenset({PG2}), 5.0, Epoch(1), Phase.ARMED, 1, name="watcher")
+    armed = Arming(PG1, frozenset({PG2}), 5.0, Epoch(1), Phase.ARMED, 1, name="watcher", lease=True)
     story.machine = replace(story.machine, dead_man=armed)
     story.happens(DeadManLost("watcher", "pg1 answers too slowly", is_overloaded=True))
     for is_answered, wal_written in ((True, 1), (False, 2), (False, 3)):

@@ -27,7 +27,7 @@ EXCEPTIONS = {
         utilities.sh:overwrite_file rejoin.sh:enter guard.sh:hold_at_target guard.sh:note_laid
         watcher_expiry.sh:guard_without_gate""",
     "They move directories, or their entries, and then sync both sides.": """
-        copy_volumes.sh:move_* rewind_or_copy.sh:move_into rejoin.sh:finish_swap move_aside.sh:act
+        copy_volumes.sh:move_* rewind_or_copy.sh:move_into move_aside.sh:act
         keeper/directory.py:move_aside""",
     "They write WAL or slots, which are synced before anything relies on them.": """
         wal_receive.sh:* slot_salvage.sh:* rewind_or_copy.sh:link_or_duplicate

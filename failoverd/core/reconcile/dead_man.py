@@ -121,7 +121,7 @@ def _confirmed(arming: Arming, armed: results.DeadManArmed, now: Now) -> Arming:
         armed_for=armed.armed_for,
         reading=armed.reading,
         marker=armed.name if is_marked else "",
-        lease=armed.witnesses is not None,
+        lease=True,
         supervised=armed.supervised and is_marked,
         standbys=witnesses,
         refused=refused,

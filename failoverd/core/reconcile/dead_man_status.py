@@ -23,9 +23,8 @@ def _obstacle_to_arming(machine: Machine, now: Now, policy: Policy) -> str | Non
     """Return why the switch is not armed, "" if it is, or None if it is about to be."""
     arming = machine.dead_man
     if arming is not None:
-        return (
-            "" if arming.can_prove else _PHASES[arming.phase].format(why=arming.why or "just now")
-        )
+        text = _PHASES.get(arming.phase, "the switch is from an older release")
+        return "" if arming.can_prove else text.format(why=arming.why or "just now")
     reason = why_disarm(machine, policy)
     if reason or policy.dead_man is None:
         return reason

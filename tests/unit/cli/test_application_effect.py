@@ -66,6 +66,7 @@ def test_only_clients_of_a_pausing_target_are_said_to_wait(force):
 
 def test_result_ends_with_the_verdict():
     status = {"headline": ["verdict", "forecast"], "details": ["outage"]}
+    status |= {"verdict": {"needs_operator": False}, "blocked": None}
     assert result(status) == "outage\nverdict"
 
 
@@ -76,6 +77,8 @@ def test_result_names_the_steps_if_the_verdict_needs_the_operator(needs_operator
         "headline": ["verdict"],
         "verdict": {"needs_operator": needs_operator},
         "blocked": None,
+        "details": [],
+        "write_outage": None,
         "next_steps": [],
         "repair_steps": [step_document(step)],
     }

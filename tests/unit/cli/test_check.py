@@ -12,6 +12,7 @@ from failoverd.cli.check import check_lines, verdict_of
 from failoverd.cli.main import cli
 from failoverd.config import load as load_module
 from tests.support.config_files import SHORT
+from tests.support.waiting_commands import healthy_status
 
 
 def test_clusters_are_checked_concurrently_and_reported_in_order(tmp_path, monkeypatch):
@@ -39,13 +40,14 @@ def test_clusters_are_checked_concurrently_and_reported_in_order(tmp_path, monke
 
 def test_note_without_node_names_only_the_cluster():
     note = {"check": "keeper", "verdict": "pass", "node": "", "sentence": "streams", "note": True}
+    note["timed_out"] = ""
     assert "note  main: streams" in check_lines("main", {"checks": [note]}, everything=False)
 
 
 def test_verdict_does_not_deny_the_failure_of_a_standby():
     hazard = "The check ssh_login fails on pg3."
     result = {"check": "ssh_login", "verdict": "warn", "downgraded": True, "hazard": hazard}
-    verdict, _ = verdict_of({}, {"ready": True, "checks": [result]})
+    verdict, _ = verdict_of(healthy_status(), {"ready": True, "checks": [result]})
     assert verdict == f"No check of the whole cluster fails. {hazard}"
 
 
@@ -53,6 +55,7 @@ def test_last_line_is_the_verdict_if_a_check_fails(tmp_path, monkeypatch):
     config = tmp_path / "config.yaml"
     config.write_text(SHORT)
     passed = {"check": "sql", "verdict": "pass", "node": "", "sentence": "", "fix": ""}
+    passed |= {"note": False, "timed_out": "", "downgraded": False, "hazard": ""}
 
     async def check(*_):
         return {"ready": False, "checks": [passed, {**passed, "check": "lag", "verdict": "fail"}]}

@@ -17,6 +17,8 @@ from failoverd.cli.following import (
 )
 from failoverd.cli.main import cli
 from failoverd.core.diagnosis.diagnosis import FINE
+from failoverd.core.reporting.next_steps import Action, NextStep
+from failoverd.observability.step_lines import step_document
 from tests.support.waiting_commands import healthy_status
 
 
@@ -71,16 +73,18 @@ def test_command_that_loses_the_daemon_says_what_it_saw_last(obj, monkeypatch, c
 
 def test_result_names_a_block_before_its_explanation():
     status = {"headline": ["verdict", ""], "details": ["reason"], "blocked": {"why": "reason"}}
+    status["verdict"] = {"needs_operator": False}
     assert result(status) == "verdict\nreason"
 
 
 def test_old_primary_is_called_unchanged_only_if_it_works():
     assert frozenset(FINE) == SERVES
     assert current_state("pg1", {"diagnosis": "healthy"}) == "pg1 is still the primary."
-    blocked = {"diagnosis": "crashed", "blocked": {"advice": "failoverd unfence pg1"}}
-    expected = "pg1 is not working and has not been replaced.\n1. failoverd unfence pg1"
+    step = step_document(NextStep(Action.COMMAND, "Start it.", command="failoverd unfence pg1"))
+    blocked = healthy_status(diagnosis="crashed", blocked={"why": ""}, next_steps=[step])
+    expected = "pg1 is not working and has not been replaced.\n1. Start it: failoverd unfence pg1"
     assert current_state("pg1", blocked) == expected
-    suspect = {"diagnosis": "crashed", "blocked": None}
+    suspect = healthy_status(diagnosis="crashed")
     assert current_state("pg1", suspect).endswith("To follow it: failoverd status")
 
 

@@ -31,7 +31,8 @@ def test_primary_of_another_cluster_prevents_a_reboot(primary, others):
     ],
 )
 def test_own_failure_counts_even_if_another_standby_could_take_over(fields, counts):
-    result = {"check": "disk_space", "node": "pg2", "verdict": "warn", "sentence": "full", **fields}
+    result = {"check": "disk_space", "node": "pg2", "verdict": "warn", "sentence": "full"}
+    result |= {"downgraded": False, "overdue": False, **fields}
     assert bool(failed_checks({"checks": [result]}, "pg2")) is counts
 
 

@@ -25,7 +25,6 @@ from tests.support.builders import PG1, gone, look, view
 from tests.support.lease import LEASE, fencing_cluster, leased_cluster, primary, witness
 from tests.support.scripted_host import HostWithLanes
 from tests.support.smart_shutdown import shutting_down
-from tests.support.unattended import healthy_cluster
 from tests.support.virtual_time import BEGAN, run_in_virtual_time, virtual_now
 
 UPTIME_S = 5000.0
@@ -161,11 +160,6 @@ def renewer(monkeypatch):
     return renewer
 
 
-each_switch = pytest.mark.parametrize(
-    "build", [leased_cluster, healthy_cluster], ids=["lease", "older"]
-)
-
-
 class StuckSession(ScriptedSession):
     """A session whose backend never answers, although the host acknowledges each request."""
 
@@ -231,14 +225,6 @@ def test_unconfigured_switch_is_renewed_once_the_state_shows_it(renewer):
     assert len(renewer.sql.renewals) == 5
 
 
-def test_older_switch_is_renewed_only_over_ssh(renewer):
-    renewals = renewer.run(healthy_cluster())
-    assert (len(renewer.sql.renewals), len(renewer.ssh.renewals)) == (0, 7)
-    assert {asked["arming"] for asked in renewer.ssh.renewals} == {LEASE}
-    assert (renewer.results, renewer.lost) == ({RenewalResult.ACKNOWLEDGED}, [])
-    assert BEGAN + 4 < renewals.acknowledged_at <= renewer.last_stamp <= renewals.sent_at
-
-
 @pytest.mark.parametrize("route", ["sql", "ssh"])
 def test_either_route_alone_keeps_the_lease_renewed(renewer, route):
     getattr(renewer, route).silent_after_s = 2
@@ -254,32 +240,31 @@ def test_lease_whose_watcher_still_waits_for_a_renewal_is_renewed_over_ssh_too(r
     assert (len(renewer.ssh.renewals), renewer.lost) == (7, [])
 
 
-@each_switch
-def test_daemon_that_is_not_leader_sends_no_renewal(renewer, build):
+def test_daemon_that_is_not_leader_sends_no_renewal(renewer):
     renewer.is_leader = False
-    renewer.run(build())
+    renewer.run(leased_cluster())
     assert (renewer.sql.renewals, renewer.ssh.renewals, renewer.results) == ([], [], set())
 
 
-@each_switch
-def test_silent_host_neither_postpones_the_expiry_nor_loses_the_switch(renewer, build):
+def test_silent_host_neither_postpones_the_expiry_nor_loses_the_switch(renewer):
     renewer.ssh.silent_after_s = renewer.sql.silent_after_s = 2.5
     renewer.polled = gone()
-    renewals = renewer.run(build(), 20)
+    renewals = renewer.run(leased_cluster(), 20)
     assert renewals.acknowledged_at <= renewer.last_stamp <= renewals.sent_at < BEGAN + 2.5
     assert RenewalResult.UNANSWERED in renewer.results
     assert (renewer.lost, renewals.unwatched_since) == ([], None)
 
 
 def test_poll_from_before_the_silence_does_not_lose_the_switch(renewer):
-    renewer.ssh.silent_after_s = 2.5
-    renewer.run(healthy_cluster(), 20)
+    renewer.ssh.silent_after_s = renewer.sql.silent_after_s = 2.5
+    renewer.run(leased_cluster(), 20)
     assert renewer.lost == []
 
 
-def test_older_switch_is_lost_if_ssh_fails_while_the_primary_answers(renewer):
-    renewer.ssh.silent_after_s, renewer.polled = 2.5, primary()
-    renewer.run(healthy_cluster(), 20)
+def test_switch_is_lost_if_renewals_fail_while_the_primary_answers(renewer):
+    renewer.ssh.silent_after_s = renewer.sql.silent_after_s = 2.5
+    renewer.polled = primary()
+    renewer.run(leased_cluster(), 20)
     assert DeadManLost(LEASE, "its service on the host is not seen running") in renewer.lost
 
 
@@ -314,7 +299,8 @@ def test_switch_is_lost_only_if_host_reports_it_ended_or_taken_over(
     renewer, name, verdict, exit_status, why
 ):
     renewer.ssh.name, renewer.ssh.verdict, renewer.ssh.exit_status = name, verdict, exit_status
-    renewer.run(healthy_cluster(), 0.5)
+    renewer.sql.silent_after_s = 0
+    renewer.run(leased_cluster(), 0.5)
     assert renewer.lost == ([DeadManLost(LEASE, why)] if why else [])
     assert renewer.results == {RenewalResult.REFUSED if why else RenewalResult.UNANSWERED}
 

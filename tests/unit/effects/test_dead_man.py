@@ -16,7 +16,7 @@ from failoverd.core.state.events import OperatorPause
 from failoverd.effects import dead_man
 from failoverd.effects.attempt import Attempt, NotDone
 from failoverd.effects.context import EffectContext
-from failoverd.transport.budget import HostBudget
+from failoverd.transport.budget import HostBudget, ServerBudget
 from failoverd.transport.host import HostAnswer, HostExit
 from tests.support.builders import PG1, streaming
 from tests.support.dead_man import armed, well
@@ -39,7 +39,8 @@ async def news_of_attempts(monkeypatch, answer, count, *, is_slow):
 
     monkeypatch.setattr(Attempt, "ask", ask)
     monkeypatch.setattr(dead_man, "_release_over_sql", release_over_sql)
-    node = SimpleNamespace(host=SimpleNamespace(budget=HostBudget()))
+    address = SimpleNamespace(budget=ServerBudget())
+    node = SimpleNamespace(host=SimpleNamespace(budget=HostBudget()), address=address)
     if is_slow:
         node.host.budget.note_lagging_server(clock.monotonic())
     teller = Teller(armed().told(OperatorPause("ann")))

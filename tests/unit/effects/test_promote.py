@@ -98,6 +98,7 @@ def host_answer(fields, outcome=Outcome.OK, exit_status=0):
 
 def node_facts():
     return {
+        "epoch_owned": "no", "recorded_timeline": "0", "start_gate": "none",
         "boot_id": "b", "uptime": "12.50", "user": "postgres", "directory_identity": "8:1",
         "system_identifier": "7", "control_state": "in archive recovery", "control_timeline": "1",
         "checkpoint_lsn": "0/1", "postmaster_pid": "10", "postmaster_started": "1",

@@ -118,7 +118,7 @@ def test_long_command_and_detail_get_lines_of_their_own():
     step = NextStep(
         Action.PROMOTE, "Promote pg2.", PG2, command, PG2, "A risk.", detail="A detail."
     )
-    assert to_do_lines({"next_steps": [step_document(step)]}) == [
+    assert to_do_lines({"next_steps": [step_document(step)], "write_outage": None}) == [
         "1. Promote pg2:",
         f"   {command}   # on pg2",
         "   A risk.",

@@ -93,14 +93,15 @@ def test_waiting_commits_come_first_with_causes_and_relax_command():
 
 
 @pytest.mark.parametrize(
-    ("detail", "fix"),
+    ("is_at_max_size", "fix"),
     [
-        (FULL.detail, "raise keeper.max_size and run `failoverd reload`"),
-        ("the disk of /wal is nearly full", "free space on the keeper's disk"),
+        (True, "raise keeper.max_size and run `failoverd reload`"),
+        (False, "free space on the keeper's disk"),
     ],
 )
-def test_fix_for_full_keeper_matches_the_cause(detail, fix):
-    pair = StrictPair().runs().runs(5, replace(FULL, detail=detail), has_standby=False)
+def test_fix_for_full_keeper_matches_the_cause(is_at_max_size, fix):
+    full = replace(FULL, is_at_max_size=is_at_max_size)
+    pair = StrictPair().runs().runs(5, full, has_standby=False)
     assert pair.status["keeper"]["fix"] == f"let pg2 catch up, or {fix}"
 
 

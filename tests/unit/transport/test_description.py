@@ -80,9 +80,9 @@ def test_value_is_converted_to_the_form_of_pg_settings(written, value_type, unit
 
 @pytest.mark.parametrize(
     ("record", "own"),
-    [({"own_slot_limit": "64"}, "64"), ({"own_slot_limit": None}, None), ({}, "1025")],
+    [({"own_slot_limit": "64"}, "64"), ({"own_slot_limit": None}, None)],
 )
-def test_odd_slot_limit_counts_as_ours_only_with_a_script_that_keeps_no_record(record, own):
+def test_slot_limit_counts_as_ours_only_by_its_record(record, own):
     row = ["max_slot_wal_keep_size", "1025", "-1", "integer", "MB", "sighup", "configuration file"]
     parts = {"settings": {**PARTS["settings"], "running": [row], **record}}
     assert parse_description(fields_of(parts)).settings[row[0]].own_value == own

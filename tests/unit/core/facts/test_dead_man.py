@@ -26,27 +26,24 @@ from failoverd.core.facts.values import Epoch, Instant, NodeName
 
 PG2, PG3 = NodeName("pg2"), NodeName("pg3")
 READING = HostClockReading("boot", 1000.0, Instant(99.0), Instant(100.0))
-OLDER = Arming(
+LEASE = Arming(
     NodeName("pg1"), frozenset({PG2, PG3}), 5.0, Epoch(1), Phase.ARMED, 1,
-    name="first", reading=READING,
+    name="first", reading=READING, lease=True,
 )  # fmt: skip
-LEASE = replace(OLDER, lease=True)
 
 
 def frozen(pg2: float, pg3: float):
     return {PG2: Instant(pg2), PG3: Instant(pg3)}
 
 
-@pytest.mark.parametrize(("arming", "expiry"), [(LEASE, 109), (OLDER, 108)])
-def test_expiry_counts_from_ttl_if_standbys_were_frozen_early(arming, expiry):
+def test_expiry_counts_from_ttl_if_standbys_were_frozen_early():
+    arming, expiry = LEASE, 109
     assert expires_at(arming, Instant(100), frozen(101, 102)) == expiry
     assert expires_at(replace(arming, ttl_s=20.0), Instant(100), frozen(101, 102)) == expiry + 15
 
 
-@pytest.mark.parametrize(
-    ("arming", "expiry"), [(LEASE, 122 + LONGEST_WITNESS_GRANT_S), (OLDER, 123)]
-)
-def test_expiry_counts_from_the_last_freeze_if_that_was_late(arming, expiry):
+def test_expiry_counts_from_the_last_freeze_if_that_was_late():
+    arming, expiry = LEASE, 122 + LONGEST_WITNESS_GRANT_S
     assert expires_at(arming, Instant(100), frozen(101, 120)) == expiry
     assert expires_at(arming, Instant(100), frozen(120, 101)) == expiry
 

@@ -129,11 +129,6 @@ def test_restarted_standby_on_an_earlier_timeline_must_first_replay_its_wal():
     assert "was restarted" in elected(standby(1, FORK, position_unknown=True), terms=terms).sentence
 
 
-def test_older_host_program_is_named_as_the_obstacle():
-    election = elected(standby(1, FORK, is_old_program=True), terms=ACCEPTED)
-    assert "failoverd setup" in election.refused[PG2]
-
-
 OWN_WAL = Divergence(PG2, PG1, Timeline(2), Lsn(FORK), 1, 900, True, False, ())
 DEPARTED = {
     "beyond the fork": (standby(1, HERE + MB), {}, {}, HERE - FORK),

@@ -15,6 +15,7 @@ from failoverd.core.facts.unreplicated import Inventory, Unreplicated, Unreplica
 from failoverd.core.leadership import LeadershipStatus
 from failoverd.core.policy import Mode, NodePolicy
 from failoverd.core.readiness.checks import NAMES, failing, run_checks
+from failoverd.core.readiness.concerns import Weight
 from failoverd.core.readiness.end_to_end import Reach, RedirectProblem, Verification
 from failoverd.core.readiness.fixes import as_postgres, as_root, here
 from failoverd.core.readiness.neighbors import Needrestart, ResponderReply
@@ -550,9 +551,9 @@ def test_manual_says_for_every_warning_whether_it_degrades():
     for _, broken, *_ in BROKEN:
         for check in run_checks(broken(healthy())):
             if check.verdict is Verdict.WARN and check.concern and not check.is_downgraded:
-                answer = "yes" if check.in_verdict else "(no|by the polls)"
                 text = re.escape(check.concern.text.format(node="pg2"))
-                assert re.search(rf"\| `{check.name}` \| {answer} \|.*{text}", page), check
+                is_listed = bool(re.search(rf"\| `{check.name}` \|.*\|.*{text}", page))
+                assert is_listed == (check.in_verdict or check.concern.weight is Weight.POLLED)
                 assert check.fixes or not check.in_verdict, check
 
 

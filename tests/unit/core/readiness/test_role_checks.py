@@ -30,7 +30,7 @@ def result_of(survey, node):
         (PG2, RoleFacts({}, STANDBY, ("pg_wal",)), "fail", "a promotion or a restart"),
         (PG2, RoleFacts({"recovery_target_timeline": "1"}, STANDBY), "warn", "after a restart"),
         (PG2, RoleFacts({"recovery_min_apply_delay": "1h"}, STANDBY), "pass", ""),
-        (PG2, None, "unknown", "too old"),
+        (PG2, None, "unknown", "has not completed"),
     ],
 )
 def test_settings_and_files_are_judged_for_the_other_role(node, role, verdict, text):

@@ -50,7 +50,6 @@ from tests.support.unattended import (
     UNATTENDED,
     detached_standby,
     down_primary,
-    healthy_cluster,
     on_host,
 )
 
@@ -265,13 +264,12 @@ def test_daemon_that_stops_leaves_the_lease_to_another_daemon():
     assert cluster.happens(DaemonStops()).machine.dead_man.phase is Phase.ARMED
 
 
-@pytest.mark.parametrize(("build", "persists"), [(leased_cluster, True), (healthy_cluster, False)])
-def test_failed_release_is_retried_for_as_long_as_the_switch_may_be_running(build, persists):
-    cluster = build().told(OperatorPause("dba"))
+def test_failed_release_is_retried_for_as_long_as_the_switch_may_be_running():
+    cluster = leased_cluster().told(OperatorPause("dba"))
     for _ in range(20):
         assert arming_to_renew(cluster.machine) is not None
         cluster.answered(DisarmDeadMan, FAILED).wakes(10)
-    assert bool(cluster.asked(DisarmDeadMan)) is persists
+    assert cluster.asked(DisarmDeadMan)
 
 
 def blocked_without_proof():

@@ -24,6 +24,8 @@ from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.rebuild import RebuildRequest
 from failoverd.core.state.results import NOT_STARTED, REPLAYING, Rejoining
 from failoverd.core.state.states import Blocked, BlockReason, Electing, Fencing, Reverting, Starting
+from failoverd.probe.host import host_report_of
+from failoverd.transport.host import Call
 from tests.support import unattended
 from tests.support.builders import (
     FAILED,
@@ -50,7 +52,6 @@ from tests.support.builders import (
 from tests.support.failover_stages import (
     NEW_PRIMARY,
     confirming,
-    failed_over,
     promoting,
     three_promoting,
 )
@@ -308,11 +309,13 @@ def test_smart_shutdown_of_the_only_standby_is_ended_before_it_is_started_again(
     assert lines_of(way) == ["kill -INT 10", "failoverd rejoin pg2", "keep_off pg1", CONFIRM_PG1]
 
 
-@pytest.mark.parametrize(("wal_timeline", "update"), [(None, ["failoverd setup"]), (0, [])])
-def test_older_host_program_is_updated_before_an_old_primary_takes_over(wal_timeline, update):
-    fenced = on_host(dead(guard=Guard.OURS), wal_timeline=wal_timeline)
-    way = way_out_of(lasting(failed_over().sees(fenced, NEW_PRIMARY), fenced, gone()))
-    assert lines_of(way)[:-1] == [*update, "failoverd rejoin pg1", "keep_off pg2"]
+def test_outdated_host_program_is_updated_before_its_standby_takes_over():
+    reply = Call(PG2, "status", {}, "n").answer(0, "begin=n\nboot_id=b\nnonce=n", 0.1)
+
+    def outdated(name, at):
+        return replace(cut_off()(name, at), host=host_report_of(reply, at, at))
+
+    assert lines_of(way_out_of(lasting(watching(), gone(), outdated)))[0] == "failoverd setup"
 
 
 def test_standby_that_does_not_finish_starting_is_repaired_instead_of_given_up():

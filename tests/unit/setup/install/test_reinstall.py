@@ -19,6 +19,7 @@ from failoverd.setup.install.run import begin_run
 from failoverd.setup.planning.plan import start_gates
 from failoverd.setup.record.record import Record
 from failoverd.setup.steps import steps
+from tests.support.waiting_commands import healthy_status
 
 CLUSTER = Cluster.model_validate({"nodes": {"pg1": {"host": "192.0.2.1"}}})
 
@@ -47,7 +48,9 @@ def test_only_recorded_steps_for_an_existing_data_directory_are_planned(tmp_path
 def test_update_during_an_outage_does_not_stand_in_for_an_option(tmp_path, monkeypatch, option):
     file = tmp_path / "config.yaml"
     file.write_text("clusters:\n  main:\n    nodes:\n      pg1: {host: 192.0.2.1}\n")
-    daemon = SimpleNamespace(status=lambda: {"write_outage": {"lasted_s": 20}}, select=str)
+    daemon = SimpleNamespace(
+        status=lambda: healthy_status(write_outage={"lasted_s": 20}), select=str
+    )
     monkeypatch.setattr(command, "update_survivors", lambda _: [SimpleNamespace(host="pg1")])
     monkeypatch.setattr(command, "hosts_of", str)
     options = Options(**{"hosts": (), "file": file, **option})
@@ -71,7 +74,7 @@ def discover_stopped_node(tmp_path, monkeypatch, *, is_primary):
     file = tmp_path / "config.yaml"
     file.write_text("clusters:\n  main:\n    nodes:\n      pg1: {host: 192.0.2.1}\n")
     node = {"up": False, "expected_primary": is_primary, "changed": {}}
-    daemon = SimpleNamespace(status=lambda: {"nodes": {"pg1": node}}, select=str)
+    daemon = SimpleNamespace(status=lambda: healthy_status(nodes={"pg1": node}), select=str)
     stopped = Found(Shell(""), "pg1", (), addresses=frozenset({"192.0.2.1"}))
     monkeypatch.setattr(discovery, "look_at", lambda *_: stopped)
     return discovery.discover(run_with(Options((), file), daemon), SimpleNamespace(to=str))
