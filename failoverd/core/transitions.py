@@ -21,6 +21,7 @@ from failoverd.core.diagnosis.diagnosis import (
 )
 from failoverd.core.facts.values import Lsn, Now, in_seconds
 from failoverd.core.failover import adoption, logical_slots, salvage
+from failoverd.core.failover.dead_man_fence import fired_without_successor
 from failoverd.core.failover.failed_promotion import (
     after_failed_promotion,
     after_retirement,
@@ -592,6 +593,10 @@ def blocked_before_fence(
         return state
     if not isinstance(retried, Blocked):
         return retried
+    if retried.reason is BlockReason.NO_CANDIDATE and fired_without_successor(machine, policy):
+        replaced = bool(machine.on_later_timeline)
+        name = machine.primary_report.name
+        return Reverting(name, True, retried.reason, retried.why, has_successor=replaced)
     since = state.since if retried.reason is state.reason else retried.since
     return replace(retried, since=since)
 

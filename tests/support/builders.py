@@ -84,6 +84,7 @@ def server(at: float, *, in_recovery: bool, lsn: int = HERE, timeline: int = 1) 
         written_lsn=None if in_recovery else Lsn(lsn),
         received_lsn=Lsn(lsn) if in_recovery else None,
         replayed_lsn=Lsn(lsn) if in_recovery else None,
+        markers=frozenset({"first"} if in_recovery else ()),  # That of the first lease.
     )
 
 

@@ -97,7 +97,7 @@ class Cluster:
         command = COMMANDS[name.replace("rehearsal", rehearsed)]("ann", body)
         refused = command_refusal(daemon.machine, command, daemon.policy)
         if name == "rehearsal":
-            return 200, {"refused": refused}
+            return 200, {"refused": refused, "warnings": []}
         daemon.told(command)
         return 409 if refused else 200, {"ok": refused is None, "message": refused or "done"}
 

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 from failoverd.core.diagnosis.calibration import same_start
 from failoverd.core.diagnosis.diagnosis import Diagnosis
-from failoverd.core.facts.cluster import ServerFacts
-from failoverd.core.facts.dead_man import ServerRun
+from failoverd.core.facts.cluster import Guard, ServerFacts
+from failoverd.core.facts.dead_man import FIRED, ServerRun
 from failoverd.core.facts.evidence import ProofKind
 from failoverd.core.facts.values import NodeName
 from failoverd.core.failover.fence_proof import fence_again
@@ -58,6 +58,20 @@ def after_late_thaw(node: NodeName, machine: Machine, policy: Policy) -> State:
             return fence_again(proof.node, machine, policy, why, attempt=1)
         case _:
             return state
+
+
+def fired_without_successor(machine: Machine, policy: Policy) -> bool:
+    """Return whether the switch has guarded a primary without a gate, and no node took over.
+
+    Such a primary should be restarted. Every other node must be seen as a standby, because an
+    unreachable node may have been promoted.
+    """
+    node = machine.memory.primary
+    facts = machine.primary_report.host.facts if node is not None else None
+    if facts is None or not machine.primary_report.host_of_now:
+        return False
+    standbys = all(machine.view.report(name).is_standby for name in policy.nodes if name != node)
+    return facts.dead_man == FIRED and facts.guard is Guard.OURS and standbys
 
 
 def is_same_server_run(armed_for: ServerRun, server: ServerFacts | None) -> bool:

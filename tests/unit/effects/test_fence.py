@@ -50,7 +50,9 @@ def test_slow_fence_command_is_cancelled_while_the_dead_man_proof_still_holds(mo
     context = EffectContext(
         {PG1: unreachable_node(PG1), PG2: unreachable_node(PG2)},
         machine.memory, machine.view, StepLimits(), clock.monotonic, lambda: now, 0.2,
-        arming=Arming(PG1, frozenset({PG2}), 5.0, Epoch(2), Phase.ARMED, 1, name="first", lease=True),
+        arming=Arming(
+            PG1, frozenset({PG2}), 5.0, Epoch(2), Phase.ARMED, 1, name="first", lease=True
+        ),
         renewals=Renewals(now, "first", Instant(now - usable_s + 0.05)),
     )  # fmt: skip
     rungs = (OwnCommand.model_construct(), models.DeadMan.model_construct())

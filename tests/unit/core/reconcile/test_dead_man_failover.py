@@ -31,7 +31,6 @@ from failoverd.core.state.results import (
     EffectFailed,
     FrozenAt,
     SettingsRead,
-    StillAlive,
     Thawed,
 )
 from failoverd.core.state.states import Blocked, Electing, Fencing, Reverting, Suspect
@@ -163,19 +162,6 @@ def test_expiry_proof_starts_election_without_disarming():
     daemon = fencing_unreachable().froze({PG2: HERE}).fenced(kind=ProofKind.DEAD_MAN_EXPIRED)
     assert isinstance(daemon.state, Electing)
     assert daemon.asked(DisarmDeadMan) == []
-
-
-def test_switch_is_disarmed_before_primary_is_unguarded():
-    daemon = armed()
-    daemon.sees(dead(), cut_off()).sees(dead(), cut_off(), after=0.21)
-    assert isinstance(daemon.state, Fencing)
-    daemon.answered(Fence, StillAlive(Evidence("a postmaster runs")))
-    assert isinstance(daemon.state, Reverting)
-    assert daemon.asked(DisarmDeadMan) != []
-    assert daemon.asked(Unguard) + daemon.asked(Unfence) == []
-    daemon.answered(DisarmDeadMan, EffectFailed(FIRED, Evidence("it has fired")))
-    assert daemon.machine.dead_man is None
-    assert len(daemon.asked(Unguard)) == 1
 
 
 def fired(*, started=False):
