@@ -19,7 +19,7 @@ from failoverd.cli.options import (
     yes_option,
 )
 from failoverd.cli.own_attempts import status_between_attempts
-from failoverd.cli.rehearsal import rehearse, tell_dry_run
+from failoverd.cli.rehearsal import print_warnings, rehearse, tell_dry_run
 from failoverd.cli.restore import current_status, going_back_text
 from failoverd.cli.verification import await_names, verify
 from failoverd.cli.waiting import now_s
@@ -80,6 +80,9 @@ def failover(
         _say_what_would_be_done(before, to, accepts_loss=accepts_loss)
     if dry_run:
         tell_dry_run(obj, body, verbose=verbose)
+    if not obj.yes and before["diagnosis"] in (*SERVES, "stopped"):
+        # Such a primary still has its unlogged data, so the question must name what is at stake.
+        print_warnings(rehearse(obj, body))
     target = to or "the best standby"
     plan = obj.announce(f"About to stop {old} of cluster {obj.cluster} and promote {target}.")
     # A step is not refused for the daemon's own attempt, and that attempt may avoid a loss.

@@ -23,7 +23,7 @@ def warn_of_unreplicated_data(obj: Context, opening: str = "", *, may_lose: bool
         fail(f"refused: {plan['unaccepted_loss']}")
     if opening:
         click.echo(opening)
-    return _print_warnings(plan)
+    return print_warnings(plan)
 
 
 def rehearse(obj: Context, request: dict[str, Any]) -> Mapping[str, Any]:
@@ -33,7 +33,7 @@ def rehearse(obj: Context, request: dict[str, Any]) -> Mapping[str, Any]:
     return cast("Mapping[str, Any]", plan)
 
 
-def _print_warnings(plan: Mapping[str, Any]) -> bool:
+def print_warnings(plan: Mapping[str, Any]) -> bool:
     warnings = plan["warnings"]
     for warning in warnings:
         click.echo(f"Warning: {warning}")
@@ -56,7 +56,7 @@ def tell_dry_run(obj: Context, request: dict[str, Any], *, verbose: bool) -> NoR
         click.echo(f"{number}. {step['node']} {step['does']}.")
         for command in step["commands"] if verbose else ():
             click.echo(f"     {command}")
-    _print_warnings(plan)
+    print_warnings(plan)
     if plan["refused"] is not None:
         click.echo(f"The command would be refused now: {plan['refused']}")
     else:

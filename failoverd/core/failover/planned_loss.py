@@ -77,7 +77,8 @@ def _lost_slots(fates: Iterable[SlotFate], policy: Policy) -> list[SlotFate]:
 
 def _expected_lost_slots(machine: Machine, node: NodeName, policy: Policy) -> list[SlotFate]:
     memory, view = machine.memory, machine.view
-    is_off = memory.planned_stop is not None and not machine.primary_report.host.look.ok
+    report = machine.primary_report
+    is_off = not report.host.look.ok and (memory.planned_stop is not None or not report.heard)
     salvages = policy.salvages_slots and not is_off
     fates = (
         fate_of(slot, expected_obstacle(slot, node, view, memory.version, salvages=salvages))
@@ -150,11 +151,14 @@ def _lacks_unarchived_wal(machine: Machine, node: NodeName) -> bool:
     return standby.received_lsn - needed_from > keep_bytes
 
 
+def known_loss(machine: Machine, node: NodeName | None, policy: Policy) -> str:
+    """List what this standby's promotion would lose, whatever has ended the primary."""
+    return "" if node is None else losses_text(expected_loss(machine, node, policy))
+
+
 def loss_after_stop(machine: Machine, node: NodeName | None, policy: Policy) -> str:
     """List what this standby's promotion would lose after a planned stop, or return ""."""
-    if node is None or machine.memory.planned_stop is None:
-        return ""
-    return losses_text(expected_loss(machine, node, policy))
+    return "" if machine.memory.planned_stop is None else known_loss(machine, node, policy)
 
 
 def loss_at_promotion(

@@ -55,10 +55,10 @@ def survives(machine: Machine, node: NodeName) -> bool:
     return is_up and not (report.lacks_data_directory or other_cluster_at(machine.memory, report))
 
 
-def with_return_first(plan: StepPlan, node: NodeName) -> StepPlan:
+def with_return_first(plan: StepPlan, node: NodeName, lost: str = "commits") -> StepPlan:
     """Offer the return of a lost node ahead of the steps that give up its commits."""
     first, *others = plan.steps
-    preface = f"First try to bring back {node} with its data, because these steps can lose commits."
+    preface = f"First try to bring back {node} with its data, because these steps can lose {lost}."
     first = replace(first, preface=first.preface or f"{preface} If you cannot:")
     return replace(plan, steps=(first, *others))
 

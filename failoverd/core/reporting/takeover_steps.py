@@ -23,7 +23,7 @@ from failoverd.core.failover.eligibility import OTHER_COLLATION, why_unfit
 from failoverd.core.failover.incident_elections import trial_election
 from failoverd.core.failover.kept_wal import observed_keeper
 from failoverd.core.failover.loss_estimate import size_to_accept
-from failoverd.core.failover.planned_loss import loss_after_stop
+from failoverd.core.failover.planned_loss import known_loss, loss_after_stop
 from failoverd.core.failover.power_off import why_not_power_off
 from failoverd.core.failover.preconditions import (
     FAILOVER_BACKOFF,
@@ -394,6 +394,8 @@ def _confirmed(plan: StepPlan, *, is_site_lost: bool) -> Takeover | None:
             confirmed = plan.run("", summary, command, risk)
             if _gives_up_acknowledged_commits(plan, election, overrules=overrules):
                 confirmed = with_return_first(confirmed, primary)
+            elif known_loss(plan.machine, election.candidate, plan.policy):
+                confirmed = with_return_first(confirmed, primary, "data")
             return confirmed, election
     return None
 
@@ -440,7 +442,7 @@ def _risk(plan: StepPlan, election: Election, *, overrules: bool = False) -> str
     """Say what the promotion of the elected standby can lose or damage."""
     unfit = "" if election.candidate is None else _unfit_risk(plan, election.candidate)
     is_said = any(step.risk == unfit for step in plan.steps)
-    lost = loss_after_stop(plan.machine, election.candidate, plan.policy)
+    lost = known_loss(plan.machine, election.candidate, plan.policy)
     risks = ["" if is_said else unfit, lost and f"This loses {lost}."]
     return " ".join(filter(None, [*risks, _loss_risk(plan, election, overrules=overrules)]))
 

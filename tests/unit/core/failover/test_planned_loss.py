@@ -115,6 +115,23 @@ def test_power_off_after_a_clean_stop_is_still_planned():
     assert "the unlogged data in the file base/5/16384" in steps[-1].risk
 
 
+@pytest.mark.parametrize("has_slot", [False, True])
+def test_step_for_a_host_whose_shutdown_was_not_seen_names_the_loss_and_the_boot(has_slot):
+    daemon = watching(READY, primary=healthy(slots=(CDC,) if has_slot else ()))
+    daemon = lasting(daemon if has_slot else knowing(daemon, ROWS), gone(), cut_off())
+    first, *_, last = way_out(daemon.machine, daemon.now, daemon.policy).steps
+    assert first.preface.startswith("First try to bring back pg1")
+    assert ("logical slot cdc" if has_slot else "public.staging") in last.risk
+
+
+@pytest.mark.parametrize("primary", [healthy(), stopped(FILES)], ids=["healthy", "stopped"])
+def test_failover_names_the_rows_before_it_asks(primary):
+    daemon = lasting(knowing(watching(READY), ROWS), primary, cut_off())
+    output = run_command(daemon, ["failover"], None, answer="n\n").output
+    assert "public.staging" in output.partition("Continue?")[0]
+    assert daemon.machine.incident is None
+
+
 def test_crash_after_a_start_is_not_planned():
     daemon = watching(READY).sees(stopped(FILES), cut_off()).sees(healthy(), streaming())
     assert isinstance(lasting(daemon, dead(), cut_off()).state, Fencing)
