@@ -25,9 +25,9 @@ RULE = 'host "postgres" "failoverd" 192.0.2.1/32 scram-sha-256'
 ORIGINAL_FILES = {"pg_hba.conf": "local all all peer\n", "config": "it's\ncd /\nkey=1\n"}
 
 
-def member_in(folder):
+def member_in(folder, owner):
     sql = {"version": 150018, "passwords": {}, "hba_file": f"{folder}/pg_hba.conf"}
-    server = findings.Server(str(folder), str(folder), owner=getpass.getuser(), unit="pg", sql=sql)
+    server = findings.Server(str(folder), str(folder), owner=owner, unit="pg", sql=sql)
     host = findings.Found(LOCAL, "pg1", (server,), "/opt/failoverd-host")
     return findings.Member("pg1", host, server)
 
@@ -39,7 +39,7 @@ def file_steps(folder):
 
 
 def all_steps(folder):
-    member = member_in(folder)
+    member = member_in(folder, "RECORDED_OWNER")
     yield from file_steps(folder)
     yield steps.access_rules(member, [RULE])
     yield steps.monitoring_role(member, "it's, mine", "verifier")
@@ -59,7 +59,7 @@ def write(folder):
     (folder / "pg_hba.conf").write_text(block + ORIGINAL_FILES["pg_hba.conf"])
     (folder / "config").write_text(ORIGINAL_FILES["config"])
     record = Record(LOCAL, str(folder))
-    record.add(steps.access_rules(member_in(folder), [RULE]), "")
+    record.add(steps.access_rules(member_in(folder, getpass.getuser()), [RULE]), "")
     for step in file_steps(folder):
         record.add(step, "")
         assert LOCAL.run(step.act).status == 0

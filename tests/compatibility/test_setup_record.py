@@ -34,7 +34,9 @@ def restore(release, folder):
     (folder / "all").mkdir()
     for name, text in RECORDED[release].items():
         own = text.replace("RECORDED_FOLDER", str(folder))
-        (folder / name).write_text(own.replace("RECORDED_OWNER", getpass.getuser()))
+        if name == "setup.json":  # Only this record is undone, which needs a real user.
+            own = own.replace("RECORDED_OWNER", getpass.getuser())
+        (folder / name).write_text(own)
 
 
 def run_previous_release(verb, folder):

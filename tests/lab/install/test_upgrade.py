@@ -116,12 +116,21 @@ def update_scripts(cluster, monitor):
     return output
 
 
+def write_current_defaults(monitor):
+    file = monitor.path("/etc/failoverd/config.yaml")
+    config = yaml.safe_load(file.read_text())
+    defaults = yaml.safe_load(block("upgrade.md", "dead_man", __file__))
+    config["clusters"]["main"] = merged(defaults, config["clusters"]["main"])
+    file.write_text(yaml.safe_dump(config))
+
+
 def downgrade(cluster, *, restores_journal):
     monitor = cluster.monitor
     journal = block("upgrade.md", "journal-before-", JOURNAL_TEST).splitlines()
     package = debian_package_of(PREVIOUS.commit)
     with undisturbed(cluster, "the downgrade"):
         monitor.systemctl("stop", "failoverd")
+        write_current_defaults(monitor)
         for server in cluster.servers:
             server.run(["sh", "-ec", block("manual-setup.md", "--release", GATE_TEST)])
         type_commands(monitor, "\n".join(journal if restores_journal else journal[:-1]))

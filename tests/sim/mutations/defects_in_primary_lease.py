@@ -26,9 +26,9 @@ _STARTS = of(
      "The retry limit refuses a start that someone requested."),
 )  # fmt: skip
 _RENEWALS = of(
-    ("no-renewal-over-sql", "        session = await self._open_session(node) if arming.lease else None\n", "        session = None\n",
+    ("no-renewal-over-sql", "        session = await self._open_session(node)\n", "        session = None\n",
      "A primary without SSH is not renewed."),
-    ("no-renewal-over-ssh", "        if arming.lease and clock.boottime() - self._sql_acknowledged_at < FRESH_S:\n", "        if arming.lease:\n",
+    ("no-renewal-over-ssh", "        if clock.boottime() - self._sql_acknowledged_at < FRESH_S:\n", "        if True:\n",
      "A primary that refuses SQL is not renewed."),
     ("renewed-only-while-armed", "    if arming is None or arming.node != machine.memory.primary or machine.promotion_requested:\n", "    if arming is None or not arming.can_prove or arming.node != machine.memory.primary or machine.promotion_requested:\n",
      "Renewals end before the host has confirmed the release."),
@@ -40,9 +40,9 @@ _RENEWALS = of(
 _PROOF = of(
     ("unarmed-switch-proves", "        or not arming.can_prove\n        or not attempt.name ==", "        or not attempt.name ==",
      "A switch that the journal does not record as armed proves a fence."),
-    ("marker-not-checked", '        if arming.lease and not answer.row["marked"]:\n', "        if False:\n",
+    ("marker-not-checked", '        if not answer.row["marked"]:\n', "        if False:\n",
      "A lease that its watcher has released proves a fence."),
-    ("freeze-not-checked", '        if not (answer.row["frozen"] or (arming.lease and name in context.memory.promoted_nodes)):\n', "        if False:\n",
+    ("freeze-not-checked", '        if not (answer.row["frozen"] or name in context.memory.promoted_nodes):\n', "        if False:\n",
      "A witness that is still attached does not matter."),
     ("one-witness-is-enough", "    context, names = attempt.context, sorted(arming.standbys)\n", "    context, names = attempt.context, sorted(arming.standbys)[:1]\n",
      "Only the first witness must be frozen."),

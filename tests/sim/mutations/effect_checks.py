@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 
 WITHOUT_DEFECT = {
     "attempt": 3,
-    "compare_data": 5,
+    "compare_data": 4,
     "confirm_primary": 4,
     "crash_restart": 5,
     "dead_man": 4,

@@ -187,7 +187,7 @@ def test_new_daemon_arms_an_unsupervised_lease_again():
 
 
 def test_new_daemon_does_not_rely_on_a_lease_that_was_released_meanwhile():
-    cluster = leased_cluster().restarted(3600).sees(gone(), detached_witness("another"))
+    cluster = leased_cluster().restarted(3600).sees(gone(), detached_standby(markers=frozenset()))
     assert not cluster.machine.dead_man.can_prove
 
 
