@@ -222,9 +222,9 @@ def _protection(status: Status) -> str:
         if cooldown_s
         else "none",
     }
-    if (synchronous := status["synchronous"]) is not None:
-        in_force = "in force" if synchronous["in_force"] else "not in force"
-        facts["Synchronous replication"] = f"{synchronous['mode']}, {in_force}"
+    synchronous = status["synchronous"]
+    in_force = "in force" if synchronous["in_force"] else "not in force"
+    facts["Synchronous replication"] = f"{synchronous['mode']}, {in_force}"
     facts |= {f"Site {name}": site["sentence"] for name, site in status.get("sites", {}).items()}
     for name, node in status["nodes"].items():
         facts[f"Start gate of {name}"] = node["start_gate"] or "unknown"

@@ -241,7 +241,7 @@ class Context:
     def confirm_resuming(self, status: Status) -> None:
         """Warn if ending the pause may start a failover right away, or makes commits wait."""
         synchronous, hang = status["synchronous"], None
-        if synchronous and status["paused_by"] and not synchronous["relaxed_by"]:
+        if status["paused_by"] and not synchronous["relaxed_by"]:
             hang = synchronous["strict_warning"]
         self.confirm_on_terminal(status["resume_warning"], hang)
 

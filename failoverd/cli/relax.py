@@ -21,7 +21,7 @@ def relax(obj: Context, *, duration: str | None, cancel: bool) -> None:
     if cancel == (duration is not None):
         fail("pass either --for DURATION, such as --for 1h, or --cancel", EXIT_USAGE)
     if duration is None:
-        if (before := obj.status()["synchronous"]) and before["relaxed_by"]:
+        if (before := obj.status()["synchronous"])["relaxed_by"]:
             obj.confirm_on_terminal(before["strict_warning"])
         obj.act("relax", {"cancel": True})
         if by := verify(obj, pending("relax"))["synchronous"]["relaxed_by"]:

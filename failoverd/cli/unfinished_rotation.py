@@ -38,7 +38,7 @@ def rotation_warnings(file: Path, configuration: Configuration, name: str) -> li
     return [
         CheckResult(
             check="secrets", node=None, verdict="warn", fix=fix(names), note=False,
-            in_verdict=False,
+            in_verdict=False, overdue=False, timed_out="", downgraded=False, hazard="",
             sentence=f"{path} has been {'replaced' if exists(path) else 'removed'}, but the"
             f" earlier secret is still in use for {listed(names)}",
         )

@@ -128,7 +128,7 @@ def _forecast(status: Status) -> str:
 def _loss_forecast(status: Status) -> str:
     """Say whether a failover can lose commits, or return "" if neither is certain."""
     synchronous = status["synchronous"]
-    if synchronous is None or len(status["nodes"]) < 2:
+    if len(status["nodes"]) < 2:
         return ""
     if not synchronous["in_force"]:
         # Otherwise the first line names the gap, and no failover loses a commit unasked.

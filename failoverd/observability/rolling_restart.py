@@ -50,7 +50,7 @@ def restart_plan_document(
     plan = plan_restart(machine, command, policy)
     if isinstance(plan, str):
         return {"refused": plan, "nodes": [], "steps": [], "done": [], "resumes": False,
-                "primary_by": None}  # fmt: skip
+                "primary_by": None, "reboots": False}  # fmt: skip
     restarts_primary = plan.primary in plan.remaining
     steps = list(plan_lines(plan, command.next_starts))
     if restarts_primary and (why := why_primary_stays(machine, command, policy)):

@@ -17,6 +17,7 @@ from failoverd.cli import context, waiting
 from failoverd.cli.main import cli
 from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.evidence import Frozen
+from failoverd.core.facts.unreplicated_text import effects_of
 from failoverd.core.facts.values import Lsn, Timeline
 from failoverd.core.state.effects import (
     Effect,
@@ -97,7 +98,8 @@ class Cluster:
         command = COMMANDS[name.replace("rehearsal", rehearsed)]("ann", body)
         refused = command_refusal(daemon.machine, command, daemon.policy)
         if name == "rehearsal":
-            return 200, {"refused": refused, "warnings": []}
+            warnings = effects_of(daemon.machine.memory.inventory)
+            return 200, {"refused": refused, "warnings": warnings}
         daemon.told(command)
         return 409 if refused else 200, {"ok": refused is None, "message": refused or "done"}
 

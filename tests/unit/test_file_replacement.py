@@ -42,8 +42,7 @@ EXCEPTIONS = {
         virtual_ip.sh:verb_virtual_ip copy.sh:replace_data copy_volumes.sh:is_same_mount
         rehearse.sh:* set_settings.sh:verb_try_settings preconditions.sh:* setup/hosts/shell.py:to
         setup/health/health_responder.sh:* steps/health_responder.sh:share_role
-        config_edit.py:load_text probe_peer.sh:*_login_probe status.sh:test_disks
-        copy.sh:restore_backup""",
+        config_edit.py:load_text probe_peer.sh:*_login_probe status.sh:test_disks""",
     "They only print commands for the operator.": """
         config/files.py:* redirect_rehearsal.py:* start_gate.py:* steps.py:host_program
         maintained_settings.py:*""",

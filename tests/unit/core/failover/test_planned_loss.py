@@ -119,6 +119,7 @@ def test_power_off_after_a_clean_stop_is_still_planned():
 def test_step_for_a_host_whose_shutdown_was_not_seen_names_the_loss_and_the_boot(has_slot):
     daemon = watching(READY, primary=healthy(slots=(CDC,) if has_slot else ()))
     daemon = lasting(daemon if has_slot else knowing(daemon, ROWS), gone(), cut_off())
+    daemon.answered(Fence, FAILED)
     first, *_, last = way_out(daemon.machine, daemon.now, daemon.policy).steps
     assert first.preface.startswith("First try to bring back pg1")
     assert ("logical slot cdc" if has_slot else "public.staging") in last.risk
