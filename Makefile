@@ -225,9 +225,8 @@ next-installations: .venv/ready ## test random installation variants for four mi
 	$(BIN)/python -m tests.lab.harness.clusters.installations --seeds 100 --first $$(git log -1 --format=%ct) \
 	  --seconds 240 --at-hand
 
-versions: .venv/ready ## test each PostgreSQL major version (downloaded once), each Python version and a newer etcd and PgBouncer (root)
+versions: .venv/ready ## test each PostgreSQL major version (downloaded once), and a newer etcd and PgBouncer (root)
 	$(BIN)/pytest -m lab tests/lab/environments/test_majors.py tests/lab/environments/test_newest_major.py
-	tests/lab/other-pythons $(PYTHONS)
 	tests/lab/other-etcd
 	tests/lab/other-pgbouncer
 
@@ -313,17 +312,18 @@ package-test: .venv/ready ## install the packages on a clean Debian 12 with syst
 	  tests/lab/install/test_keeper_upgrade.py tests/lab/install/test_upgrade.py
 	$(BIN)/pytest -m campaign tests/package
 
-audit: .venv/ready ## check the daemon's dependencies for yanked releases and known vulnerabilities (needs network)
+audit: .venv/ready ## check the daemon's dependencies for yanked releases and known vulnerabilities, and the packages' Python and OpenSSL for newer builds (needs network)
 	@! $(BIN)/pip install --dry-run --ignore-installed --no-deps --require-hashes \
 	  -r requirements-daemon.lock 2>&1 | grep -i yanked
 	@$(PYTHON) -m venv .cache/audit
 	.cache/audit/bin/pip install --quiet --disable-pip-version-check pip-audit
 	.cache/audit/bin/pip-audit --strict --require-hashes --disable-pip -r requirements-daemon.lock
+	$(BIN)/python packaging/lock_conda.py --check
 
 lock: .venv/ready ## update the lock files to the newest releases
 	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header \
 	  --all-extras --group dev -o requirements.lock pyproject.toml requirements-build.txt
-	$(BIN)/python packaging/lock_postgresql.py
+	$(BIN)/python packaging/lock_conda.py
 	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header \
 	  --no-annotate --constraint requirements.lock --extra dns -o requirements-daemon.lock pyproject.toml
 	printf 'ansible-core\nansible-lint\n' | $(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 \

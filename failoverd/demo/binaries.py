@@ -149,7 +149,7 @@ async def fetch(place: Path, wanted: str = "") -> None:
     import rattler  # noqa: PLC0415  (optional dependency)
 
     async with asyncio.timeout(_FETCH_LIMIT_S):
-        records = [] if wanted else _pinned_records()
+        records = [] if wanted else pinned_records(LOCK)
         if not records:
             virtual_packages = rattler.VirtualPackage.detect()
             records = await rattler.solve(
@@ -160,13 +160,13 @@ async def fetch(place: Path, wanted: str = "") -> None:
         shutil.rmtree(packages, ignore_errors=True)
 
 
-def _pinned_records() -> list[rattler.RepoDataRecord]:
+def pinned_records(lock: Path) -> list[rattler.RepoDataRecord]:
     """Return the lock file's packages for this platform, or [] if it is not listed."""
     import rattler  # noqa: PLC0415
 
     channel, platform = rattler.Channel(CHANNEL).base_url, str(rattler.Subdir.current())
     records = []
-    for line in LOCK.read_text().splitlines():
+    for line in lock.read_text().splitlines():
         digest, path = line.split()
         subdir, file = path.split("/")
         name, version, build = file.removesuffix(".conda").rsplit("-", 2)

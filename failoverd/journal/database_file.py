@@ -30,11 +30,8 @@ from failoverd.journal.schema import (
 DAMAGED = "journal-damaged-*.sqlite3"
 """The file name pattern of damaged journal files, which are kept when they are replaced."""
 
-OLDEST_SQLITE = (3, 26)
-"""The oldest supported SQLite version, which is the one in RHEL 8.
-
-Every statement must work on it. For example, an upsert must name its key columns.
-"""
+OLDEST_SQLITE = (3, 38)
+"""The first version in which the JSON functions are built in by default."""
 
 _FIRST_WITH_MACHINES = 3
 """The first schema that has the table `machines`."""
@@ -54,14 +51,6 @@ def require_supported_sqlite() -> None:
             f"the journal needs SQLite {oldest} or later, but this Python uses SQLite"
             f" {sqlite3.sqlite_version}. Upgrade the SQLite library, or use another Python"
         )
-    try:  # The JSON functions are a build option before SQLite 3.38.
-        with contextlib.closing(sqlite3.connect(":memory:")) as db:
-            db.execute("SELECT json_valid('0')")
-    except sqlite3.OperationalError as error:
-        raise JournalFailed(
-            f"the journal needs SQLite's JSON functions, but SQLite {sqlite3.sqlite_version} was"
-            " built without them. Install a build with JSON1, or use another Python"
-        ) from error
 
 
 _INDEX_IN_MEMORY = "&vfs=unix-excl"

@@ -199,9 +199,6 @@ def long_runs() -> Iterator[Unit]:
 
 def other_versions() -> Iterator[Unit]:
     passed = r"\b[1-9]\d* passed"
-    for version in ("3.11", "3.12", "3.13", "3.14"):
-        command = f"tests/lab/other-pythons {version}"
-        yield campaign(f"versions Python {version}", command, passed, 1600, idle=True)
     yield campaign("versions etcd", "tests/lab/other-etcd", passed, 400)
     yield campaign("versions PgBouncer", "tests/lab/other-pgbouncer", r"= \d+ passed in ", 60)
     yield campaign("test-newest", "make test-newest", passed, 300, idle=True)

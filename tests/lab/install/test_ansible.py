@@ -16,6 +16,7 @@ from tests.lab.harness.hosts.package import (
     debian_package,
     debian_package_of,
     install,
+    rpm_package,
 )
 from tests.lab.harness.hosts.powered import DebianServer
 from tests.lab.harness.hosts.server import MONITOR_ROLE
@@ -40,7 +41,7 @@ Release: 1
 Summary: Tells the empty RPM database of a Debian host what that host has
 License: none
 BuildArch: noarch
-Provides: python3.11, glibc = 2.36, libgcc, libstdc++, systemd = 252, findutils, coreutils, /bin/sh
+Provides: glibc = 2.36, libgcc, libstdc++, systemd = 252, findutils, coreutils, /bin/sh
 %description
 %files
 """
@@ -387,7 +388,7 @@ def test_role_takes_over_an_installation_and_upgrades_it(lab):
 def test_role_installs_and_upgrades_the_rpm_with_dnf(lab, tmp_path):
     cluster = PackagedCluster(lab, 1, DebianServer)
     cluster.create_cluster()
-    monitor, (package,) = cluster.monitor, debian_package().parent.glob("*.rpm")
+    monitor, package = cluster.monitor, rpm_package()
     monitor.path("/root/dependencies.spec").write_text(DEPENDENCIES)
     # Debian's rpm keeps its database in the home directory, and dnf would prefer one there.
     script = """

@@ -2,23 +2,40 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import time
 
 import pytest
+import yaml
 
 from tests.lab.harness.checks.figures import ClientRecords, false_figures, reports_since
 from tests.lab.harness.clients.pgbench import IS_BALANCED, start_pgbench, wait_for_pgbench
 from tests.lab.harness.clusters.booted import RECOVERY_S
 from tests.lab.harness.clusters.installed import InstalledCluster
 from tests.lab.harness.faults.host_names import name_servers, publish_names
-from tests.lab.harness.hosts.package import INSTALLED_FROM, PackagedCluster, PackagedDebian13Cluster
+from tests.lab.harness.hosts.monitor import merged
+from tests.lab.harness.hosts.package import (
+    INSTALLED_FROM,
+    PackagedCluster,
+    PackagedDebian13Cluster,
+    debian_package,
+    install,
+    remove_python,
+    rpm_package,
+)
+from tests.lab.harness.machine import PROGRAMS
 from tests.lab.harness.operators.safeguards import postmaster_pid
+from tests.support.certificates import issue, written
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
 
 DIRECT, YES = "1", "y"
 SESSION_LIFETIME_S = 5
 RECOVERS_WITHIN_S = 45
+WEBHOOK_PORT = 8443
+DEBIAN_CA_FILE = "/etc/ssl/certs/ca-certificates.crt"
+RED_HAT_CA_FILE = "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem"
 
 
 def first_cluster(lab, kind=PackagedCluster):
@@ -108,6 +125,61 @@ def test_first_cluster_survives_a_power_cut_under_pgbench(lab, kind):
     cluster.assert_never_two_primaries()
     assert pg1.sql(IS_BALANCED) == "t"
     assert_report_agrees_with_the_clients(cluster, cut_at)
+
+
+def add_https_webhook(monitor, directory):
+    """Return the file of the received bodies, and the CA certificate that the receiver needs."""
+    authority, bodies = issue("lab authority"), directory / "bodies"
+    written(directory, "authority", authority)
+    identity = written(directory, "receiver", issue("receiver", authority))
+    bodies.touch()
+    receiver = [sys.executable, PROGRAMS / "https_receiver.py", str(WEBHOOK_PORT), identity, bodies]
+    monitor.end_on_stop(subprocess.Popen(monitor.argv_in_network(receiver)))
+
+    file, webhook = monitor.etc / "config.yaml", {"url": f"https://127.0.0.1:{WEBHOOK_PORT}/"}
+    document = merged(
+        yaml.safe_load(file.read_text()), {"daemon": {"notify": [{"webhook": webhook}]}}
+    )
+    file.write_text(yaml.safe_dump(document, sort_keys=False))
+    monitor.systemctl("restart", "failoverd")
+    return bodies, (directory / "authority.crt").read_text()
+
+
+@pytest.mark.parametrize(
+    ("kind", "package", "ca_file"),
+    [
+        pytest.param(PackagedCluster, debian_package, DEBIAN_CA_FILE, id="debian-12"),
+        pytest.param(PackagedDebian13Cluster, debian_package, DEBIAN_CA_FILE, id="debian-13"),
+        pytest.param(PackagedCluster, rpm_package, RED_HAT_CA_FILE, id="rpm"),
+    ],
+)
+def test_host_without_python_fails_over_and_trusts_only_the_systems_authorities(
+    lab, tmp_path, kind, package, ca_file
+):
+    cluster = kind(lab, 1, kind.server_kind)
+    monitor, (pg1, pg2) = cluster.monitor, cluster.servers
+    cluster.create_cluster(with_standbys=False)
+    cluster.prepare_login()
+    remove_python(monitor)
+    install(monitor, package())
+    set_up(cluster, ["pg1", "pg2"])
+    bodies, authority = add_https_webhook(monitor, tmp_path)
+    cluster.wait_until_protected()
+    wait_until_a_lost_host_is_covered(cluster)
+
+    cluster.power_off(pg1)
+    cluster.wait_until(
+        lambda: "CERTIFICATE_VERIFY_FAILED" in monitor.log_text, RECOVERY_S, "a delivery has failed"
+    )
+    assert bodies.read_text() == ""
+    monitor.run(["sh", "-ec", 'mkdir -p "${0%/*}"; cat >>"$0"', ca_file], input=authority)
+    cluster.wait_until(
+        lambda: '"succeeded"' in bodies.read_text(), RECOVERY_S, "the webhook reports the failover"
+    )
+    cluster.wait_until_recovered()
+    assert cluster.primary is pg2
+    cluster.assert_never_two_primaries()
+    cluster.assert_nothing_lost()
 
 
 def test_without_the_package_a_replaced_primary_stays_fenced_and_a_primary_restarts(lab):

@@ -7,11 +7,16 @@ import pytest
 from tests.lab.harness.clusters.booted import RECOVERY_S
 from tests.lab.harness.clusters.installed import HAS_SYNCHRONOUS_KEEPER
 from tests.lab.harness.hosts.package import (
+    INSTALLED_FROM,
     PackagedCluster,
     debian_package,
+    debian_package_of,
     install,
+    rpm_package,
+    rpm_package_of,
 )
 from tests.lab.harness.hosts.powered import PgdgServer
+from tests.support.releases import PREVIOUS
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
 
@@ -84,3 +89,47 @@ def test_keeper_alone_acknowledges_through_upgrade_stop_and_kill_until_removal(l
     monitor.run(["dpkg", "--remove", "failoverd"], timeout_s=120)
     assert monitor.run(["pgrep", "-a", "-u", "failoverd"], check=False).stdout == ""
     assert monitor.run(["test", "-e", "/run/failoverd.keeper"], check=False).returncode == 1
+
+
+@pytest.mark.parametrize(
+    ("package_of", "package"),
+    [(debian_package_of, debian_package), (rpm_package_of, rpm_package)],
+    ids=["deb", "rpm"],
+)
+def test_keeper_alone_acknowledges_while_the_previous_release_and_its_python_are_replaced(
+    lab, package_of, package
+):
+    old, new = package_of(PREVIOUS.commit), package()
+    cluster = cluster_under_load(lab, old)
+    monitor, (_, pg2) = cluster.monitor, cluster.servers
+    keeper = wait_for_keeper(cluster, KEEPER_UNIT)
+    pg2.systemctl("stop", pg2.service)
+    with cluster.commits_flowing("the upgrade"):
+        install(monitor, new)
+        keeper = wait_for_keeper(cluster, KEEPER_UNIT, other_than=keeper)
+    for pid in (keeper, monitor.show("MainPID")):
+        program = monitor.run(["readlink", f"/proc/{pid}/exe"]).stdout
+        assert program == "/usr/lib/failoverd/python/bin/python\n"
+    cluster.assert_nothing_lost()
+
+
+def test_previous_daemon_fails_over_after_the_upgrade_has_removed_its_files(lab):
+    """The package restarts the daemon last, and waits for a failover that has begun by then."""
+    old, new = debian_package_of(PREVIOUS.commit), debian_package()
+    cluster = cluster_under_load(lab, old)
+    monitor, (pg1, pg2) = cluster.monitor, cluster.servers
+    daemon = monitor.show("MainPID")
+    monitor.path(INSTALLED_FROM).write_bytes(new.read_bytes())
+    monitor.run(["dpkg", "--unpack", INSTALLED_FROM], timeout_s=300)
+    cluster.wait_until(
+        lambda: cluster.status()["synchronous"]["in_force"], RECOVERY_S, "the guarantee is in force"
+    )
+    cluster.power_off(pg1)
+    cluster.wait_until(lambda: cluster.primary is pg2, RECOVERY_S, "pg2 has taken over")
+    cluster.wait_for_writes()
+    assert monitor.show("MainPID") == daemon
+
+    with cluster.commits_flowing("the rest of the upgrade"):
+        monitor.run(["dpkg", "--configure", "failoverd"], timeout_s=300)
+        wait_for_keeper(cluster, KEEPER_UNIT)
+    cluster.assert_nothing_lost()

@@ -16,20 +16,27 @@ import pytest
 from failoverd import __version__
 from tests.lab.harness.clusters.quick import QuickCluster
 from tests.lab.harness.hosts.clean_root import DEBIAN_12, DEBIAN_13, clean_root
-from tests.lab.harness.hosts.package import build
+from tests.lab.harness.hosts.package import (
+    INSTALLERS,
+    debian_package,
+    debian_package_of,
+    rpm_package,
+    rpm_package_of,
+)
 from tests.lab.harness.hosts.service_monitor import ServiceMonitor
 from tests.lab.harness.python_tree import CHECKOUT
+from tests.support.releases import PREVIOUS
 from tests.support.selinux import is_unconfined, programs_of
 from tests.support.written import block
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
 
+PYTHON = "usr/lib/failoverd/python"
+
 
 @pytest.fixture(scope="module")
-def built(tmp_path_factory):
-    place = tmp_path_factory.mktemp("dist")
-    build(place)
-    return place
+def built():
+    return debian_package().parent
 
 
 class PackagedMonitor(ServiceMonitor):
@@ -79,6 +86,7 @@ def test_debian_package_installs_fails_over_upgrades_and_purges(lab, built, tmp_
     monitor.bring(package)
     # The lab has no route to a mirror, from which apt would fetch the recommended packages.
     monitor.run(["tee", "/etc/apt/apt.conf.d/lab"], input='APT::Install-Recommends "false";\n')
+    monitor.run(["apt-get", "purge", "--yes", "^(lib)?python3"], timeout_s=180)
     install = block("install.md", "apt-get install", __file__)
     monitor.run(["sh", "-ec", f"cd /root\n{install}"], timeout_s=180)
     assert monitor.failoverd("--version").stdout == f"failoverd, version {__version__}\n"
@@ -159,7 +167,7 @@ def test_rpm_installs_fails_over_upgrades_and_keeps_data_on_removal(lab, built, 
     cluster.pg1.kill9_all()
     cluster.wait_until_failed_over(90)
 
-    dropped = "usr/lib/failoverd/lib/python3.11/site-packages/failoverd/demo"
+    dropped = f"{PYTHON}/lib/python3.15/site-packages/failoverd/demo"
     assert monitor.exists(f"/{dropped}/__pycache__")
     shutil.copytree(tree, tmp_path / "tree", symlinks=True)
     (tmp_path / "tree" / dropped).rename(tmp_path / "dropped")
@@ -195,9 +203,7 @@ def test_rpm_has_the_same_files_as_the_debian_package(built, tree):
         for path in output_of("find", tree, "!", "-type", "d", "-printf", "%P\n").splitlines()
     }
     assert in_rpm == in_deb
-    pages = list((tree / "usr/share/doc/failoverd").rglob("*.md"))
-    assert "install.md" in {page.name for page in pages}
-    assert [page.name for page in pages if page.read_text().startswith("Moved:")] == []
+    assert "usr/share/doc/failoverd/docs/install.md" in in_rpm
 
 
 def test_no_unit_starts_a_program_whose_selinux_label_would_confine_it(tree):
@@ -210,21 +216,44 @@ def test_no_unit_starts_a_program_whose_selinux_label_would_confine_it(tree):
     assert [path for path in started if not is_unconfined(path)] == []
 
 
-def test_bundled_extensions_need_only_libraries_of_rhel_8(tree):
-    headers = output_of("objdump", "--private-headers", *tree.rglob("*.so"))
+def test_bundled_programs_need_only_each_other_and_libraries_of_rhel_8(tree):
+    bundled = {file.name for file in tree.glob(f"{PYTHON}/lib/*.so.*")}
+    files = [tree / PYTHON / "bin/python", *tree.rglob("*.so"), *tree.rglob("*.so.*")]
+    headers = output_of("objdump", "--private-headers", *files)
     assert max(int(minor) for minor in re.findall(r"GLIBC_2\.(\d+)", headers)) <= 28
-    of_glibc = {"libc", "libdl", "libm", "libpthread", "librt"}
-    assert set(re.findall(r"NEEDED +(lib[^.]+)", headers)) <= {*of_glibc, "libgcc_s", "libstdc++"}
+    needed = {
+        name.partition(".")[0] for name in {*re.findall(r"NEEDED +(lib\S+)", headers)} - bundled
+    }
+    of_glibc = {"libc", "libdl", "libm", "libpthread", "librt", "libutil"}
+    assert needed <= {*of_glibc, "libgcc_s", "libstdc++"}
 
 
-@pytest.mark.parametrize("python", [sys.executable, "/usr/bin/python3"], ids=["tests", "system"])
-def test_bundled_extensions_load_in_this_python(tree, python):
-    program = (
-        "import sys; version = '%d.%d' % sys.version_info[:2];"
-        "sys.path.append(f'{sys.argv[1]}/usr/lib/failoverd/lib/python{version}/site-packages');"
-        "import aiohttp, asyncpg, asyncssh, pydantic_core; print(asyncpg.__file__)"
-    )
-    assert output_of(python, "-I", "-S", "-B", "-c", program, tree).startswith(str(tree))
+def test_bundled_python_imports_its_extensions_and_all_of_failoverd(tree):
+    program = """
+import failoverd, importlib, pkgutil, sys
+names = [module.name for module in pkgutil.walk_packages(failoverd.__path__, "failoverd.")]
+names += [module.name for module in pkgutil.iter_modules(p for p in sys.path if "dynload" in p)]
+assert "_ssl" in names
+for name in names:
+    if not name.endswith("__main__"):
+        importlib.import_module(name)
+"""
+    command = [tree / "usr/lib/failoverd/bin/python", "-IBv", "-c", program]
+    log = subprocess.run(command, capture_output=True, text=True, check=True).stderr
+    assert re.findall(r"(?m)^# code object from .*\.py$", log) == [], "bytecode is missing or stale"
+
+
+def test_bundled_openssl_reads_only_a_directory_of_the_package(tree):
+    program = "import ssl; print(ssl.get_default_verify_paths().openssl_cafile)"
+    output = output_of(tree / "usr/lib/failoverd/bin/python", "-IB", "-c", program)
+    assert output == f"/{PYTHON}/ssl/cert.pem\n"
+    assert output_of("find", tree, "!", "-type", "l", "-perm", "/022") == ""
+    assert (tree / PYTHON / "licences/openssl/LICENSE.txt").exists()
+
+
+def test_no_package_depends_on_python():
+    assert "python" not in output_of("dpkg-deb", "--field", debian_package(), "Depends")
+    assert "python" not in output_of("rpm", "--query", "--requires", "--package", rpm_package())
 
 
 def test_build_without_rpmbuild_makes_the_debian_package_and_says_so(tmp_path):
@@ -239,7 +268,10 @@ def test_build_without_rpmbuild_makes_the_debian_package_and_says_so(tmp_path):
     assert "skipping the RPM because rpmbuild is not installed" in result.stderr
     assert {path.suffix for path in (tmp_path / "dist").iterdir()} == {".deb", ".gz", ".whl"}
     (package,) = (tmp_path / "dist").glob("*.deb")
-    assert output_of("dpkg-deb", "--field", package, "Recommends") == "openssh-client\n"
+    assert (
+        output_of("dpkg-deb", "--field", package, "Recommends")
+        == "ca-certificates, openssh-client\n"
+    )
 
 
 IN_A_COPY_OF_THIS_MACHINE = """
@@ -261,33 +293,21 @@ def in_a_copy_of_this_machine(place, commands):
     return result.stdout
 
 
-def default_python_package(place, version, program):
-    """Return a package that replaces /usr/bin/python3 with the program."""
-    root = place / f"python-{version}"
-    for folder in ("DEBIAN", "usr/bin"):
-        (root / folder).mkdir(parents=True)
-    shutil.copy(program, root / "usr/bin/python3")
-    (root / "DEBIAN/control").write_text(
-        f"Package: default-python\nVersion: {version}\nArchitecture: all\n"
-        "Replaces: python3-minimal\nMaintainer: nobody\nDescription: the default Python\n"
-    )
-    output_of("dpkg-deb", "--root-owner-group", "-Znone", "--build", root)
-    return f"{root}.deb"
-
-
-def test_release_upgrade_that_removes_the_chosen_python_leaves_failoverd_working(built, tmp_path):
-    (package,) = built.glob("*.deb")
-    too_old = default_python_package(tmp_path, 1, "/usr/bin/false")
-    new_enough = default_python_package(tmp_path, 2, "/usr/bin/python3.11")
-    (tmp_path / "machine").mkdir()
-    commands = f"""
-        dpkg --install {too_old} {package} >&2
-        failoverd --version
-        dpkg --install {new_enough} >&2
-        rm /usr/bin/python3.11
-        failoverd --version"""
-    output = in_a_copy_of_this_machine(tmp_path / "machine", commands)
-    assert output == f"failoverd, version {__version__}\n" * 2
+@pytest.mark.parametrize(
+    ("package_of", "package"),
+    [(debian_package_of, debian_package), (rpm_package_of, rpm_package)],
+    ids=["deb", "rpm"],
+)
+def test_upgrade_and_downgrade_leave_nothing_of_the_other_python(tmp_path, package_of, package):
+    old, new = package_of(PREVIOUS.commit), package()
+    commands = ""
+    for file in (old, new, old):
+        commands += f"""
+            {" ".join(INSTALLERS[file.suffix])} {file} 2>&1 | grep -iE 'error|warning|fail[^o]' || :
+            failoverd --version >/dev/null
+            echo $(ls /usr/lib/failoverd)"""
+    lines = in_a_copy_of_this_machine(tmp_path, commands).splitlines()
+    assert lines == ["bin lib pyvenv.cfg", "bin python", "bin lib pyvenv.cfg"]
 
 
 @pytest.mark.parametrize("installer", ["dpkg --install", "rpm --upgrade --nodeps --force"])

@@ -329,20 +329,3 @@ def test_too_old_sqlite_is_rejected_before_anything_is_written(tmp_path, monkeyp
 def test_oldest_supported_sqlite_is_accepted(monkeypatch):
     monkeypatch.setattr(sqlite3, "sqlite_version_info", OLDEST_SQLITE)
     require_supported_sqlite()
-
-
-def test_sqlite_without_json_functions_is_rejected(tmp_path, monkeypatch):
-    connect = sqlite3.connect
-
-    def connect_without_json(*arguments, **options):
-        db = connect(*arguments, **options)
-        db.set_authorizer(
-            lambda _action, _table, function, *_: (
-                sqlite3.SQLITE_DENY if str(function).startswith("json") else sqlite3.SQLITE_OK
-            )
-        )
-        return db
-
-    monkeypatch.setattr(sqlite3, "connect", connect_without_json)
-    with pytest.raises(JournalFailed, match="needs SQLite's JSON functions"):
-        Journal(tmp_path)

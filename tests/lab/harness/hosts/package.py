@@ -21,6 +21,12 @@ from tests.lab.harness.python_tree import CHECKOUT
 from tests.support.releases import package_before
 
 INSTALLED_FROM = "/root/failoverd.deb"
+INSTALLERS = {
+    ".deb": ("dpkg", "--install"),
+    # A checkout keeps the last release's version until the next, so nothing may be refused.
+    # The RPM database of a Debian host is empty, so no dependency is satisfied.
+    ".rpm": ("rpm", "--upgrade", "--force", "--nodeps"),
+}
 
 
 class EmptyMonitor(PoweredMonitor):
@@ -56,9 +62,16 @@ class PackagedDebian13Cluster(PackagedCluster):
 
 
 def install(monitor: PoweredMonitor, package: Path) -> None:
-    """Copy a Debian package to the host, and install it."""
-    monitor.path(INSTALLED_FROM).write_bytes(package.read_bytes())
-    monitor.run(["dpkg", "--install", INSTALLED_FROM], timeout_s=300)
+    """Copy a Debian package or an RPM to the host, and install it."""
+    copy = str(Path(INSTALLED_FROM).with_suffix(package.suffix))
+    monitor.path(copy).write_bytes(package.read_bytes())
+    monitor.run([*INSTALLERS[package.suffix], copy], timeout_s=300)
+
+
+def remove_python(host: PoweredMonitor) -> None:
+    """Delete the system's interpreters and their standard libraries."""
+    script = "rm -rf /usr/bin/python* /usr/local/bin/python* /usr/lib/python3.*"
+    host.run(["sh", "-ec", f"{script}; ! command -v python3"], timeout_s=180)
 
 
 @functools.cache
@@ -69,17 +82,32 @@ def debian_package() -> Path:
     return directory / name
 
 
+def rpm_package() -> Path:
+    """Return the RPM that was built together with the Debian package."""
+    (package,) = debian_package().parent.glob("*.rpm")
+    return package
+
+
 def debian_package_of(commit: str) -> Path:
-    """Return the Debian package of an earlier commit. It is built once and cached."""
-    cached = package_before(commit) / "failoverd.deb"
+    return _package_of(commit, ".deb")
+
+
+def rpm_package_of(commit: str) -> Path:
+    return _package_of(commit, ".rpm")
+
+
+def _package_of(commit: str, suffix: str) -> Path:
+    """Return a package of an earlier commit. It is built once and cached."""
+    cached = package_before(commit) / f"failoverd{suffix}"
     if not cached.exists():
         with tempfile.TemporaryDirectory() as directory:
             source = Path(directory)
             run(["git", "clone", "--quiet", "--shared", "--no-checkout", CHECKOUT, source])
             run(["git", "-C", source, "checkout", "--quiet", commit])
             files = build(source / "dist", source, _python_311_in(source / ".venv"))
-        (content,) = (files[name] for name in files if name.endswith(".deb"))
-        write_file(cached, content)
+        for name, content in files.items():
+            if (kind := Path(name).suffix) in INSTALLERS:
+                write_file(cached.with_suffix(kind), content)
     return cached
 
 
