@@ -376,8 +376,14 @@ def _during_hold(plan: StepPlan) -> StepPlan:
     assert hold is not None
     obstacle = f"the {hold.purpose} of {primary} is not finished"
     summary = f"Finish the {hold.purpose} of {primary}, and start its server."
-    plan = plan.then(obstacle, NextStep(Action.REPAIR_SERVER, summary, primary))
+    step = NextStep(Action.REPAIR_SERVER, summary, primary)
     is_restore = hold.purpose is HoldPurpose.RESTORE
+    if is_restore and plan.machine.primary_report.fresh.outcome is Outcome.MISCONFIGURED:
+        # A backup from before setup lacks TLS, the roles and synchronous_standby_names.
+        summary = f"Once the restore is done, let failoverd log in to {primary} again."
+        detail = f"Until then, commits on {primary} may be asynchronous."
+        step = NextStep(Action.COMMAND, summary, primary, "failoverd setup", detail=detail)
+    plan = plan.then(obstacle, step)
     risk = f"This gives up the commits that {primary} lost in its restore." if is_restore else ""
     line, event = finishing_command(hold), events.OperatorAdopts("", primary)
     step = NextStep(Action.COMMAND, "Admit applications.", primary, line, risk=risk)

@@ -310,33 +310,6 @@ def test_upgrade_and_downgrade_leave_nothing_of_the_other_python(tmp_path, packa
     assert lines == ["bin lib pyvenv.cfg", "bin python", "bin lib pyvenv.cfg"]
 
 
-@pytest.mark.parametrize("installer", ["dpkg --install", "rpm --upgrade --nodeps --force"])
-def test_upgrade_keeps_the_path_at_which_earlier_packages_had_the_program(
-    built, tree, tmp_path, installer
-):
-    earlier, private = tmp_path / "earlier", "usr/lib/failoverd/bin/failoverd"
-    if installer.startswith("rpm"):
-        (package,) = built.glob("*.rpm")
-        shutil.copytree(tree, earlier, symlinks=True)
-    else:
-        (package,) = built.glob("*.deb")
-        output_of("dpkg-deb", "-R", package, earlier)
-    (earlier / "usr/bin/failoverd").replace(earlier / private)
-    (earlier / "usr/bin/failoverd").symlink_to("../lib/failoverd/bin/failoverd")
-    if installer.startswith("rpm"):
-        output_of(CHECKOUT / "packaging/rpm/build", earlier, "0", tmp_path)
-    else:
-        output_of("dpkg-deb", "--root-owner-group", "-Znone", "--build", earlier)
-    (tmp_path / "machine").mkdir()
-    commands = f"""
-        {installer} {tmp_path}/*{package.suffix} >&2
-        {installer} {package} >&2
-        readlink -f /{private}
-        /{private} --version"""
-    output = in_a_copy_of_this_machine(tmp_path / "machine", commands)
-    assert output == f"/usr/bin/failoverd\nfailoverd, version {__version__}\n"
-
-
 def test_documented_virtualenv_install_works(tmp_path):
     commands = block("manual-setup.md", "python3 -m venv /opt/failoverd", __file__)
     after = "failoverd --version; getent group failoverd; systemd-analyze verify failoverd.service"

@@ -29,9 +29,9 @@ def test_commits_wait_during_the_hold_or_status_says_that_they_do_not(lab):
     pg1.systemctl("start", pg1.service)
     pg1.wait_for_sql("select pg_is_in_recovery()", "f", RECOVERY_S)
     cluster.wait_until(
-        lambda: "pg1 was restored" in monitor.failoverd_output("status"),
+        lambda: cluster.status()["next_steps"][0]["command"] == "failoverd setup",
         RECOVERY_S,
-        "failoverd has seen the restored server",
+        "failoverd has seen that the restored server lacks TLS",
     )
 
     assert pg1.sql("select count(*) from pg_stat_replication") == "0"
@@ -41,3 +41,7 @@ def test_commits_wait_during_the_hold_or_status_says_that_they_do_not(lab):
     assert not is_acknowledged or "asynchronous" in status.lower(), (
         f"`synchronous: strict` acknowledged a commit that only pg1 has, and status says:\n{status}"
     )
+
+    monitor.failoverd("setup", "--yes", check=False, timeout_s=240)
+    monitor.failoverd("adopt", "pg1", "--yes", timeout_s=240)
+    cluster.wait_until_protected()
