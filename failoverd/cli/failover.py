@@ -143,7 +143,9 @@ def _say_what_would_be_done(status: Status, to: str | None, *, accepts_loss: boo
     outlook = status["outlook"]
     diagnosis = status["diagnosis_sentence"] or "It has not been probed yet."
     click.echo(f"{status['primary']} is the primary. {diagnosis}")
-    if outlook.get("candidate", "") is None:
+    if outlook["candidate"] is None and to is not None:
+        click.echo(f"failoverd would not choose {to} by itself.")
+    elif outlook["candidate"] is None:
         when = "within the usual loss limits" if accepts_loss else "now"
         click.echo(f"A failover is not possible {when}: {as_sentence(outlook['why'])}")
     else:
@@ -154,7 +156,7 @@ def _say_what_would_be_done(status: Status, to: str | None, *, accepts_loss: boo
     if to is None:
         return
     require_standby(status, to)
-    if outlook["candidate"] != to:
+    if outlook["candidate"] not in (None, to):
         click.echo(
             f"  {to} is not the best standby to promote. failoverd will check that it is eligible."
         )

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ast
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -25,6 +27,14 @@ def test_choosing_a_standby_other_than_the_candidate_prints_a_warning(to, best, 
     assert ("is not the best standby" in capsys.readouterr().out) is not best
 
 
+def test_naming_the_only_standby_is_not_called_impossible(capsys):
+    daemon = watching(TRIO)
+    status = status_document("main", daemon.machine, daemon.now, TRIO)
+    status["outlook"]["candidate"] = None
+    _say_what_would_be_done(status, "pg2")
+    assert capsys.readouterr().out.endswith("failoverd would not choose pg2 by itself.\n")
+
+
 def test_pending_redirect_makes_the_command_fail(capsys):
     redirected = {"owed": False, "sentence": ""}
     require_redirected({"primary": "pg2", "targets": {"haproxy": redirected}})
@@ -38,6 +48,11 @@ def test_pending_redirect_makes_the_command_fail(capsys):
     assert "not yet redirected to pg2 by pgbouncer (its console can't be reached)" in output
 
 
+def test_version_imports_no_command():
+    code = "import sys, failoverd.cli.main; print('failoverd.cli.setup' in sys.modules)"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "False\n"
+
+
 def test_every_command_is_registered_in_exactly_one_section():
     defined = [
         f"{path.stem}.{function.name}"
@@ -49,6 +64,7 @@ def test_every_command_is_registered_in_exactly_one_section():
     listed = [entry for entries in SECTIONS.values() for entry in entries]
     assert sorted(listed) == sorted(defined), "name it once in SECTIONS of cli/main.py"
     assert len(cli.commands) == len(listed), "two commands have the same name"
+    assert [name for name, command in cli.commands.items() if command.name != name] == []
 
 
 @pytest.mark.parametrize(("typed", "meant"), [("reinit", "rebuild"), ("cluster", "list")])
