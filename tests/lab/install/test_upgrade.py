@@ -117,11 +117,11 @@ def update_scripts(cluster, monitor):
 
 
 def write_current_defaults(monitor):
-    file = monitor.path("/etc/failoverd/config.yaml")
-    config = yaml.safe_load(file.read_text())
+    file = "/etc/failoverd/config.yaml"
+    config = yaml.safe_load(monitor.run(["cat", file]).stdout)
     defaults = yaml.safe_load(block("upgrade.md", "dead_man", __file__))
     config["clusters"]["main"] = merged(defaults, config["clusters"]["main"])
-    file.write_text(yaml.safe_dump(config))
+    monitor.run(["sh", "-c", 'printf %s "$1" >"$0"', file, yaml.safe_dump(config)])
 
 
 def downgrade(cluster, *, restores_journal):

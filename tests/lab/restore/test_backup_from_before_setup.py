@@ -44,4 +44,6 @@ def test_commits_wait_during_the_hold_or_status_says_that_they_do_not(lab):
 
     monitor.failoverd("setup", "--yes", check=False, timeout_s=240)
     monitor.failoverd("adopt", "pg1", "--yes", timeout_s=240)
-    cluster.wait_until_protected()
+    cluster.wait_until(
+        lambda: cluster.status()["synchronous"]["in_force"], RECOVERY_S, "commits wait again"
+    )

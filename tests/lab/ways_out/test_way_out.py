@@ -46,7 +46,7 @@ def test_old_primary_serves_again_if_its_successor_is_lost_after_a_switchover(la
     assert cluster.primary.name == "pg1"
 
 
-def test_outdated_host_program_is_updated_during_the_outage(lab):
+def test_outdated_host_program_loses_nothing_and_is_updated_beside_a_lost_host(lab):
     cluster = InstalledCluster.build(lab, defaults=True)
     cluster.wait_until_protected()
     pg1, pg2 = cluster.servers
@@ -56,14 +56,9 @@ def test_outdated_host_program_is_updated_during_the_outage(lab):
         60, "status names the update",
     )  # fmt: skip
     cluster.power_off(pg1)
-    cluster.wait_until(lambda: cluster.status()["next_steps"], 90, "status lists the steps")
-    assert cluster.status()["next_steps"][0]["command"] == "failoverd setup"
+    cluster.wait_until(lambda: cluster.primary is pg2, 90, "pg2 has taken over")
     cluster.monitor.failoverd("setup", "--yes", check=False, timeout_s=240)
     cluster.wait_until(
         lambda: cluster.status()["nodes"]["pg2"]["host"] == "ok", 60, "pg2 has the new program"
     )
-    cluster.monitor.failoverd(
-        "confirm-fenced", "pg1", "--reason", "it is off", "--yes", check=False
-    )
-    cluster.wait_until(lambda: cluster.primary is pg2, 90, "pg2 has taken over")
     cluster.assert_nothing_lost()
