@@ -113,7 +113,13 @@ class Feeding(SlotCluster):
         primary = self.primary
         self.cluster.ledger.wait_for_node(primary.name, 30)
         self.cluster.ledger.wait_for(100, 60)
-        self.switch("pgbench", on=False)
+
+        def has_load_ended() -> bool:
+            self.switch("pgbench", on=False)  # Its loop may have started it once more.
+            sessions = "select count(*) from pg_stat_activity where application_name = 'pgbench'"
+            return primary.sql(sessions) == "0" and not self.reader.processes("pgbench")
+
+        self.cluster.wait_until(has_load_ended, 60, "pgbench has ended")
         account = self.cluster.ledger.check(primary, enough=50)
         assert may_lose_commits or not account.lost, repr(account.lost)
         primary.sql("insert into overlap values (-1)")
