@@ -101,7 +101,7 @@ def test_status_quotes_what_a_rolling_restart_or_a_drill_waits_for():
         lambda obj: following.follow(obj, lambda _: True, 10),
         lambda obj: copy_progress._Display(verbose=True).show(obj.status()["nodes"][PG2]),
         lambda obj: click.echo(rebuild._result_text({"succeeded": False, "sentence": TEXT})),
-        lambda obj: rehearsal._print_warnings({"warnings": [TEXT]}),
+        lambda obj: rehearsal.print_warnings({"warnings": [TEXT]}),
     ],
     ids=["progress", "copy", "rebuild", "warning"],
 )

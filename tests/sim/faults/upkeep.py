@@ -10,7 +10,8 @@ from tests.sim.model.upkeep_verbs import BACKUP_SLOT
 
 def _drift(s: Stage, f: Fault, host: Host) -> None:
     for each in s.world.hosts.values():
-        each.outdated = frozenset({Derived.SLOT_LIMIT, Derived.PASSFILE})
+        passfile = {Derived.PASSFILE} if each.server.recovery else set()
+        each.outdated = frozenset({Derived.SLOT_LIMIT, *passfile})
 
 
 def _backup_server(s: Stage, f: Fault, host: Host) -> None:

@@ -22,7 +22,8 @@ def _is_silent(server: Server) -> bool:
 
 
 def _saved_settings(world: World, server: Server) -> dict[str, object]:
-    conninfo = server.conninfo and f"host={world.address(server.conninfo)} port={PORT}"
+    host = server.conninfo and world.address(server.conninfo)
+    conninfo = host and f"host={host} port={PORT} user=replicator"
     settings = {"primary_conninfo": conninfo or "", "primary_slot_name": server.slot}
     return {
         f"saved_{name}_b64": base64.b64encode(value.encode()).decode()

@@ -49,7 +49,7 @@ RECOVERY = of(
         "        return cause.text\n", '    if node != machine.memory.primary:\n        return ""\n',
      "A standby is never restarted."),
     ("nothing-inherited",
-        "    if arming.marker:\n"
+        "    if arming.marker and arming.lease:\n"
         "        return replace(",
         '    arming = replace(arming, marker="", supervised=False)\n'
         "    if False:\n"
