@@ -98,8 +98,9 @@ class Feeding(SlotCluster):
         self.reader.run(
             ["rm", "-f", f"/tmp/{program}.off"] if on else ["touch", f"/tmp/{program}.off"]
         )
+        signal = "TERM" if program == "pgbench" else "INT"  # A background job ignores SIGINT.
         for process in () if on else self.reader.processes(program):
-            self.reader.run(["sh", "-c", f"kill -INT {process.pid} || :"])
+            self.reader.run(["sh", "-c", f"kill -{signal} {process.pid} || :"])
 
     def switch_consumers(self, *, on: bool) -> None:
         self.reader.sql(f"alter subscription warehouse {'enable' if on else 'disable'}")
@@ -113,11 +114,11 @@ class Feeding(SlotCluster):
         primary = self.primary
         self.cluster.ledger.wait_for_node(primary.name, 30)
         self.cluster.ledger.wait_for(100, 60)
+        self.switch("pgbench", on=False)
 
         def has_load_ended() -> bool:
-            self.switch("pgbench", on=False)  # Its loop may have started it once more.
             sessions = "select count(*) from pg_stat_activity where application_name = 'pgbench'"
-            return primary.sql(sessions) == "0" and not self.reader.processes("pgbench")
+            return primary.sql(sessions) == "0"
 
         self.cluster.wait_until(has_load_ended, 60, "pgbench has ended")
         account = self.cluster.ledger.check(primary, enough=50)
