@@ -104,6 +104,12 @@ That is done while the fencing methods that come before the dead-man switch are 
 """
 
 
+MARGIN_BYTES_S = 1024.0
+"""The margin, in bytes per second, on the estimated WAL rate of a primary that its switch stopped.
+
+Without it, the estimate for a nearly idle primary can be lower than the real loss.
+"""
+
 FIRED = "fired"
 """The status that a host reports after the switch has stopped its server."""
 

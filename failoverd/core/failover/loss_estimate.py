@@ -17,6 +17,7 @@ from typing import Protocol
 
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ControlState
+from failoverd.core.facts.dead_man import MARGIN_BYTES_S
 from failoverd.core.facts.evidence import FenceProof, ProofKind, WalLoss
 from failoverd.core.facts.loss_statement import NOT_KNOWN, unknown_loss_text, unproven_loss_text
 from failoverd.core.facts.values import Instant, Lsn
@@ -97,7 +98,9 @@ def _estimate(lag_bytes: int, unseen_s: float, memory: Memory, proof: FenceProof
 
     The lag is negative if the standby received WAL after the primary was last seen.
     """
-    rate, usual_rate = memory.peak_wal_rate, _usual_wal_rate(memory)
+    by_dead_man = proof is not None and proof.kind is ProofKind.DEAD_MAN_EXPIRED
+    margin_rate = MARGIN_BYTES_S if by_dead_man else 0.0
+    rate, usual_rate = memory.peak_wal_rate + margin_rate, _usual_wal_rate(memory)
     lost = max(0, lag_bytes + int(rate * unseen_s))
     if proof is None and not lost:
         return WalLoss(0, False, "no data loss is expected")
@@ -108,7 +111,7 @@ def _estimate(lag_bytes: int, unseen_s: float, memory: Memory, proof: FenceProof
     least = max(0, lag_bytes)
     to_accept = least + int(usual_rate * _accepted_writing_s(memory))
     loss = WalLoss(lost, False, f"{unproven_loss_text(lost)}{detail}", bytes_to_accept=to_accept)
-    usual = max(0, lag_bytes + int(usual_rate * unseen_s))
+    usual = max(0, lag_bytes + int((usual_rate + margin_rate) * unseen_s))
     has_rate = bool(memory.recent_wal_rates or memory.peak_wal_rate) or unseen_s < 1
     if has_rate and max(lost, usual) <= MAX_ESTIMATE_RATIO * min(lost, usual):
         return loss

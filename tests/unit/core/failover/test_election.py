@@ -8,6 +8,7 @@ import pytest
 
 from failoverd.core.diagnosis.observation import observe
 from failoverd.core.facts.cluster import ControlState, Outcome, Sender
+from failoverd.core.facts.dead_man import MARGIN_BYTES_S
 from failoverd.core.facts.evidence import Frozen, ProofKind
 from failoverd.core.facts.loss_statement import NOT_KNOWN
 from failoverd.core.facts.sync_guarantee import SyncGuarantee
@@ -175,6 +176,18 @@ def test_partitioned_primary_is_assumed_to_write_until_fenced():
     loss = wal_loss(Lsn(HERE), memory, proof(fenced_at, kind=ProofKind.POWERED_OFF))
     unseen = fenced_at - memory.primary_lsn_at
     assert loss.lost_bytes == pytest.approx(1000 + 1000 * unseen, rel=0.01)
+
+
+def test_loss_estimate_has_a_margin_after_the_dead_man_switch():
+    daemon = watching(TRIO).sees(healthy(HERE + 1000), cut_off(), cut_off())
+    for _ in range(4):
+        daemon.sees(gone(), cut_off(), cut_off())
+    memory, fenced_at = daemon.machine.memory, daemon.at + 5
+    unseen = fenced_at - memory.primary_lsn_at
+    without_switch = wal_loss(Lsn(HERE), memory, proof(fenced_at, kind=ProofKind.POWERED_OFF))
+    with_switch = wal_loss(Lsn(HERE), memory, proof(fenced_at, kind=ProofKind.DEAD_MAN_EXPIRED))
+    extra_bytes = with_switch.lost_bytes - without_switch.lost_bytes
+    assert extra_bytes == pytest.approx(MARGIN_BYTES_S * unseen, rel=0.01)
 
 
 def test_primary_seen_dead_is_assumed_to_have_written_nothing_since():
