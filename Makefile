@@ -1,4 +1,4 @@
-# Needs git, make and Python 3.11+ with venv; everything else is fetched into .venv.
+# Needs git, make and Python 3.15 with venv; everything else is fetched into .venv.
 PYTHON ?= python3
 BIN := .venv/bin
 # uv is much faster than pip. pip is the fallback if only its configuration can reach the index.
@@ -23,10 +23,12 @@ WITHOUT_ROOT := not lab and not systemd and not campaign
 .DEFAULT_GOAL := help
 
 .venv/ready: requirements.lock pyproject.toml
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { \
-	  echo "failoverd needs Python 3.11 or later: make PYTHON=/path/to/python3.11 ..." >&2; exit 1; }
-	@$(PYTHON) -m venv .venv || { \
-	  echo "python3 -m venv failed: on Debian and Ubuntu, apt-get install python3-venv" >&2; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 15))' || { \
+	  echo "failoverd needs Python 3.15 or later, but $(PYTHON) is older or missing." >&2; \
+	  echo "Install it, for example with: uv python install 3.15" >&2; \
+	  echo "Then run: make PYTHON=python3.15 $(MAKECMDGOALS)" >&2; exit 1; }
+	@$(PYTHON) -m venv --clear .venv || { \
+	  echo "Python's venv module failed. On Debian and Ubuntu, install python3.15-venv." >&2; exit 1; }
 	@sed -n '/^uv==/,/# via/p' requirements.lock >.venv/installer.lock
 	$(BIN)/pip install --quiet --disable-pip-version-check --require-hashes -r .venv/installer.lock
 	$(UV) pip install --quiet --require-hashes -r requirements.lock || \
@@ -232,7 +234,7 @@ versions: .venv/ready ## test each PostgreSQL major version (downloaded once), a
 
 test-newest: .venv/ready ## run `make test` with the newest releases of all dependencies
 	mkdir -p .cache
-	$(BIN)/uv pip compile --quiet --upgrade --python-version 3.11 --all-extras --group dev \
+	$(BIN)/uv pip compile --quiet --upgrade --python-version 3.15 --all-extras --group dev \
 	  -o .cache/newest.txt pyproject.toml requirements-build.txt
 	$(PYTHON) -m venv .cache/newest
 	VIRTUAL_ENV=.cache/newest $(BIN)/uv pip install --quiet -r .cache/newest.txt
@@ -321,10 +323,10 @@ audit: .venv/ready ## check the daemon's dependencies for yanked releases and kn
 	$(BIN)/python packaging/lock_conda.py --check
 
 lock: .venv/ready ## update the lock files to the newest releases
-	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header \
+	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.15 --generate-hashes --no-emit-index-url --no-header \
 	  --all-extras --group dev -o requirements.lock pyproject.toml requirements-build.txt
 	$(BIN)/python packaging/lock_conda.py
-	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header \
+	$(BIN)/uv pip compile --quiet --universal --python-version 3.15 --generate-hashes --no-emit-index-url --no-header \
 	  --no-annotate --constraint requirements.lock --extra dns -o requirements-daemon.lock pyproject.toml
-	printf 'ansible-core\nansible-lint\n' | $(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 \
+	printf 'ansible-core\nansible-lint\n' | $(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.15 \
 	  --generate-hashes --no-emit-index-url --no-header --no-annotate -o requirements-ansible.lock -

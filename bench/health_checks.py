@@ -78,7 +78,7 @@ def total_cpu_s(host: Host) -> float:
     while True:
         try:
             return cpu_s([host]).total()
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
 
 

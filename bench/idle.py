@@ -31,7 +31,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from bench import bounds, patroni
 from bench.page import medians, write
@@ -51,7 +51,6 @@ SETTLED_S = 20
 CHECKS = 3
 SMALLEST_SHARE = 0.0001
 """The breakdown omits processes that use less of a core."""
-Result = TypeVar("Result")
 NOBODY = "nobody"
 FASTEST_PATRONI, DEFAULT_PATRONI = f"{PATRONI}, `loop_wait: 1`", f"{PATRONI}, default settings"
 COLUMNS = ON_MONITOR, ON_DATABASE_HOSTS, POSTGRES = ("monitor host", "database hosts", "PostgreSQL")
@@ -131,7 +130,7 @@ def process_cpu_s(pid: int) -> tuple[float, float]:
     """Return the CPU time of the process and that of its reaped children. See proc(5)."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0.0, 0.0  # It has just exited.
     return sum(map(int, stat[11:13])) / TICKS, sum(map(int, stat[13:15])) / TICKS
 
@@ -191,7 +190,7 @@ def cpu_of_check_s(cluster: InstalledCluster, idle_share: float) -> float:
     return (used_s.total() - idle_share * elapsed_s) / CHECKS
 
 
-def side_by_side(
+def side_by_side[Result](
     run: Callable[..., Result], setups: Sequence[str], *arguments: object
 ) -> dict[str, Result]:
     """Call `run` for each setup in a process of its own, with a shared lock and a barrier."""

@@ -12,7 +12,7 @@ import sys
 import warnings
 
 HELD = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGHUP)
-OLDEST_PYTHON = (3, 11)
+OLDEST_PYTHON = (3, 15)
 EXIT_CONFIG = 78  # as in cli/context.py, which an older Python cannot import
 
 

@@ -279,7 +279,7 @@ def _read_addresses(file: Path) -> dict[str, tuple[str, ...]]:
     try:
         stored = {host: tuple(ips) for host, ips in json.loads(file.read_bytes()).items()}
         return {host: ips for host, ips in stored.items() if not any(map(is_name, ips))}
-    except (OSError, ValueError, TypeError, AttributeError):
+    except OSError, ValueError, TypeError, AttributeError:
         return {}
 
 

@@ -13,7 +13,7 @@ import os
 import pwd
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from aiohttp import hdrs, web
 
@@ -100,7 +100,6 @@ class DaemonControl(Source, Protocol):
 LONGEST_S = 100 * 365 * 86400.0
 MOST_BYTES = 2**63 - 1
 DAEMON = web.AppKey("daemon", DaemonControl)
-T = TypeVar("T")
 
 
 def control_application(daemon: DaemonControl, *middlewares: Any) -> web.Application:
@@ -167,7 +166,7 @@ async def _compare(request: web.Request) -> web.Response:
     raw = await request.clone(client_max_size=2 * LONGEST).read()
     try:
         body = json.loads(raw)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         body = None
     if not (isinstance(body, dict) and isinstance(text := body.get("text"), str)):
         return _answer("bad request: expected a JSON object with the field text", 400)
@@ -177,7 +176,7 @@ async def _compare(request: web.Request) -> web.Response:
         return _answer(f"bad request: {errors}", 400)
 
 
-async def _parsed(request: web.Request, parse: Parser[T]) -> T:
+async def _parsed[T](request: web.Request, parse: Parser[T]) -> T:
     """Return what the request asks for. Raises the HTTP error 400 if it is invalid."""
     try:
         if request.query_string:

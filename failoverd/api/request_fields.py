@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from failoverd.text import listed, on_one_line, shortened
 
-T = TypeVar("T")
-Parser = Callable[[str, dict[str, Any]], T]
+type Parser[T] = Callable[[str, dict[str, Any]], T]
 """Turns the caller's name and the fields of a request into a command. Raises ValueError."""
 
 
@@ -24,7 +23,7 @@ class _Fields(dict[str, Any]):
         return super().get(key, default)
 
 
-def strict(parse: Parser[T]) -> Parser[T]:
+def strict[T](parse: Parser[T]) -> Parser[T]:
     """Return a parser that also raises ValueError for the fields that `parse` does not read."""
 
     def parse_all(by: str, body: dict[str, Any]) -> T:

@@ -6,7 +6,7 @@ import asyncio
 import json
 import socket
 from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from aiohttp import web
 
@@ -25,8 +25,6 @@ from failoverd.text import visible
 DIGITS = 18
 ERROR_HEADERS = ("Allow", "WWW-Authenticate")
 """Headers that an error response must keep. Source: RFC 9110, 15.5."""
-
-T = TypeVar("T")
 
 
 class BadRequestError(Exception):
@@ -185,7 +183,7 @@ async def _metrics(request: web.Request) -> web.StreamResponse:
     return answer
 
 
-async def _in_batches(parts: Iterable[T]) -> AsyncIterator[list[T]]:
+async def _in_batches[T](parts: Iterable[T]) -> AsyncIterator[list[T]]:
     """Yield the parts of a response in batches, letting other tasks run between batches."""
     clock = asyncio.get_running_loop().time
     turn, ends_at = list[T](), clock() + TURN_S

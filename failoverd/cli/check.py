@@ -171,7 +171,7 @@ def _status_of_daemon(daemon: str | Remote | OtherDaemon) -> dict[str, Status]:
     """Return the daemon's status of each cluster, or nothing if no daemon responds."""
     try:
         status, body = ask(daemon, "GET", "/api/v1/clusters")
-    except (Unreachable, TimedOut):
+    except Unreachable, TimedOut:
         return {}
     return (
         {cluster["cluster"]: cluster for cluster in body["clusters"]}

@@ -49,7 +49,7 @@ def _comparison(daemon: str | Remote, text: str) -> CandidateComparison | str:
     """Return the daemon's comparison of the text with its configuration, or why there is none."""
     try:
         status, answer = ask(daemon, "POST", "/api/v1/configuration", {"text": text})
-    except (Unreachable, TimedOut):
+    except Unreachable, TimedOut:
         return f"no daemon answers on {daemon.url if isinstance(daemon, Remote) else daemon}"
     if status == 200:
         return cast("CandidateComparison", answer)

@@ -75,7 +75,7 @@ def socket_path(config: str | None, given: str | None, text: str | None = None) 
         return given or os.environ["FAILOVERD_SOCKET"]
     try:
         text = Path(config_path(config)).read_text(encoding="utf-8") if text is None else text
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         text = ""
     return (_configured_socket(text) if "control_socket" in text else None) or _default_socket()
 
@@ -99,7 +99,7 @@ def _configured_socket(text: str) -> str | None:
     section = re.search(r"^daemon:.*?(?=^[^\s#]|\Z)", text, re.MULTILINE | re.DOTALL)
     try:
         document = yaml.safe_load(section[0] if section else text)
-    except (yaml.YAMLError, RecursionError):
+    except yaml.YAMLError, RecursionError:
         return None
     daemon = document.get("daemon") if isinstance(document, dict) else None
     path = daemon.get("control_socket") if isinstance(daemon, dict) else None

@@ -70,14 +70,14 @@ def _from_daemon(obj: Context, node: str | None) -> Differences | None:
     is_remote = isinstance(obj.daemon, Remote)
     try:
         ask(obj.daemon, "GET", "/healthz")
-    except (Unreachable, TimedOut):
+    except Unreachable, TimedOut:
         if not is_remote:
             return None
     nodes = {status["cluster"]: list(status["nodes"]) for status in obj.statuses()}
     where = f"/api/v1/clusters/{_choose_cluster(obj, nodes, node)}/diff"
     try:
         status, document = ask(obj.daemon, "POST", where, timeout_s=CHECK_S)
-    except (Unreachable, TimedOut):
+    except Unreachable, TimedOut:
         fail("the daemon did not answer in time; try failoverd diff --direct", EXIT_TIMED_OUT)
     if status != 200:
         fail(f"the daemon did not compare the nodes (HTTP {status}); try failoverd diff --direct")

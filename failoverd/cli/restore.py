@@ -142,7 +142,7 @@ def _print_restore_command_faults(obj: Context) -> None:
     try:
         path = f"/api/v1/clusters/{obj.cluster}/check"
         http_status, readiness = ask(obj.daemon, "POST", path, timeout_s=CHECK_S)
-    except (Unreachable, TimedOut):
+    except Unreachable, TimedOut:
         return
     for result in readiness["checks"] if http_status == 200 else ():
         if (result["check"], result["verdict"]) == ("restore_command", "fail"):

@@ -161,7 +161,7 @@ class Program:
             if isinstance(answer, dict) and answer.get("ok"):
                 return True
             _, status = ask(self.obj.daemon, "GET", cluster)
-        except (Unreachable, TimedOut):
+        except Unreachable, TimedOut:
             return None
         if not isinstance(status, dict) or "rolling_restart" not in status:
             return None

@@ -64,7 +64,7 @@ def needed_servers(obj: Context, node: str) -> list[str] | None:
     """Name the other servers that forbid a reboot, or return None if the daemon does not answer."""
     try:
         http_status, answer = ask(obj.daemon, "GET", "/api/v1/clusters")
-    except (Unreachable, TimedOut):
+    except Unreachable, TimedOut:
         return None
     is_listed = http_status == 200 and any(s["cluster"] == obj.cluster for s in answer["clusters"])
     return servers_beside(answer["clusters"], obj.cluster, node) if is_listed else None

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import TypeVar
 
 import click
 
@@ -19,15 +18,13 @@ POLL_S = 0.2
 QUIET_S = 3.0
 """How long a command waits before it says what for."""
 
-Reply = TypeVar("Reply")
-
 
 def now_s() -> float:
     """Return the seconds of a monotonic clock."""
     return time.monotonic()  # noqa: TID251 - the CLI's clock
 
 
-def polls(
+def polls[Reply](
     read: Callable[[], Reply], limit_s: float, every_s: float | Callable[[Reply], float] = POLL_S
 ) -> Iterator[tuple[Reply, float]]:
     """Yield the replies of `read` until `limit_s` has passed, and always at least one.
@@ -45,7 +42,7 @@ def polls(
         time.sleep(every_s(reply) if callable(every_s) else every_s)
 
 
-def wait_until(
+def wait_until[Reply](
     read: Callable[[], Reply],
     missing: Callable[[Reply], Sequence[str]],
     limit_s: float,

@@ -119,7 +119,7 @@ def read_text(file: Path) -> str:
     """Return the file's text, or "" if it cannot be read."""
     try:
         return file.read_text()
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return ""
 
 

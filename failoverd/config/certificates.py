@@ -100,7 +100,7 @@ def certificate_ends(file: CertificateFile) -> WallTime | None:
         if b"-----BEGIN" in text:
             return pem_ends(text, has_authorities=file.has_authorities)
         identity = load_ssh_public_identity(text)
-    except (OSError, ValueError, UnsupportedAlgorithm):
+    except OSError, ValueError, UnsupportedAlgorithm:
         return None
     return WallTime(float(identity.valid_before)) if isinstance(identity, SSHCertificate) else None
 
@@ -112,6 +112,6 @@ def pem_ends(text: bytes, *, has_authorities: bool) -> WallTime | None:
     """
     try:
         ends = [cert.not_valid_after_utc.timestamp() for cert in load_pem_x509_certificates(text)]
-    except (ValueError, InvalidVersion):
+    except ValueError, InvalidVersion:
         return None
     return WallTime(max(ends) if has_authorities else min(ends))

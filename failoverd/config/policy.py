@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Collection
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from failoverd.config.certificates import CertificateFile
 from failoverd.config.daemon_section import Daemon
@@ -65,7 +65,6 @@ def _rung_timing(rung: AnyRung) -> RungTiming:
             return RungTiming(rung.name)
 
 
-AnySection = TypeVar("AnySection", bound=Section)
 _EXCLUSIVE_KEYS = {"password": "password_file", "password_file": "password"}
 """Pairs of configuration keys of which only one may be set.
 
@@ -96,7 +95,7 @@ def ladder_of(cluster: Cluster, name: str) -> tuple[AnyRung, ...]:
     return tuple(with_overrides(rung.section) for rung in cluster.fencing.ladder)
 
 
-def merge_sections(section: AnySection, over: AnySection) -> AnySection:
+def merge_sections[AnySection: Section](section: AnySection, over: AnySection) -> AnySection:
     written = {key: getattr(over, key) for key in over.model_fields_set}
     replaced = {_EXCLUSIVE_KEYS[key] for key in written if key in _EXCLUSIVE_KEYS} - written.keys()
     return section.model_copy(update={**dict.fromkeys(replaced), **written})

@@ -230,7 +230,7 @@ def postmaster_pid(server: Server) -> int | None:
     """Return the PID in postmaster.pid, or None if the file is missing or stale."""
     try:
         pid = int((server.data_dir / "postmaster.pid").read_text().split("\n", 1)[0])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return pid if pid in processes(server) else None
 
@@ -245,7 +245,7 @@ def processes(server: Server) -> tuple[int, ...]:
         try:
             if str((entry / "cwd").readlink()) == wanted and _state_letter(entry) not in "ZX":
                 pids.append(int(entry.name))
-        except (OSError, IndexError):  # the process exited or belongs to another user
+        except OSError, IndexError:  # the process exited or belongs to another user
             continue
     return tuple(sorted(pids))
 
@@ -284,7 +284,7 @@ def _shared_memory_id(server: Server) -> int | None:
     """
     try:
         return int((server.data_dir / "postmaster.pid").read_text().split("\n")[6].split()[1])
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return None
 
 

@@ -111,5 +111,5 @@ class Writer(threading.Thread):
                     at_s = time.monotonic()
                     self.acknowledged.append(Acknowledgement(number, at_s, server.name))
                     await asyncio.sleep(_PACE_S)
-            except (OSError, asyncpg.PostgresError, asyncpg.InterfaceError):
+            except OSError, asyncpg.PostgresError, asyncpg.InterfaceError:
                 await asyncio.sleep(_BACK_OFF_S)

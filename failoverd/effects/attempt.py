@@ -7,7 +7,6 @@ import contextlib
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
 
 from failoverd.core.facts.cluster import HostFacts, Look, Outcome
 from failoverd.core.facts.evidence import CommandRun, Evidence, RungTried
@@ -50,9 +49,6 @@ class CommandLog:
         return Evidence(sentence, tuple(self.done), tuple(self.tried))
 
 
-T = TypeVar("T")
-
-
 class NotDone(Exception):  # noqa: N818  # named after the outcome
     """Raised to end an action that failed or whose outcome is unknown."""
 
@@ -80,7 +76,7 @@ class Attempt:
         """Return a copy of this attempt that acts on another node and shares the command log."""
         return replace(self, name=name)
 
-    async def of_others(self, ask: Callable[[Attempt], Awaitable[T]]) -> dict[NodeName, T]:
+    async def of_others[T](self, ask: Callable[[Attempt], Awaitable[T]]) -> dict[NodeName, T]:
         """Run the function `ask` for every other node concurrently. Return the results by node."""
         others = [self.at(name) for name in sorted(self.context.nodes) if name != self.name]
         results = await asyncio.gather(*map(ask, others))

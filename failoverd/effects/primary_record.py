@@ -111,7 +111,7 @@ async def _login_of_a_standby(attempt: Attempt, nodes: Collection[Node]) -> Mapp
         try:
             # The standby's host list may be reordered, so only its credentials are taken.
             own = await read_login(attempt.at(node.name))
-        except (NotDone, NotUnderstood):
+        except NotDone, NotUnderstood:
             continue
         if own:
             return {name: value for name, value in own.items() if name != "host"}

@@ -62,7 +62,7 @@ def wal_on_disk(answer: HostAnswer, epoch: Epoch) -> WalOnDisk | None:
         segment, block = int(answer.field("wal_segment")), int(answer.field("wal_block"))
         pages_from = Lsn.parse(answer.field("pages_from") or "0/0")
         pages = base64.b64decode(answer.field("pages_b64"), validate=True)
-    except (ValueError, binascii.Error):
+    except ValueError, binascii.Error:
         return None
     packers = tuple(answer.field("packers").split())
     unarchived = answer.number("unarchived") or 0

@@ -15,7 +15,7 @@ import math
 import types
 import typing
 from collections.abc import Callable, Mapping
-from typing import Any, NewType, TypeVar
+from typing import Any, NewType
 
 from failoverd.core.facts.storage import default_of, marks_of
 from failoverd.core.facts.values import Lsn
@@ -23,7 +23,6 @@ from failoverd.journal.stored_names import stored_class, stored_field
 
 VERSION = 1
 HIDDEN = "***"
-T = TypeVar("T")
 Writer = Callable[[Any], str]
 Decoder = Callable[[object, str], Any]
 """A function that decodes JSON data. It also takes the data's path, for error messages."""
@@ -160,7 +159,7 @@ def _cached(write: Writer) -> Writer:
 
 
 # Reading.
-def decode(expected: type[T], data: object) -> T:
+def decode[T](expected: type[T], data: object) -> T:
     """Decode JSON data into the type or union given as `expected`.
 
     Raises RecordError with the path of the first invalid value.
@@ -169,7 +168,7 @@ def decode(expected: type[T], data: object) -> T:
     return value
 
 
-def loads(expected: type[T], text: str) -> T:
+def loads[T](expected: type[T], text: str) -> T:
     """Parse JSON text and decode it into the expected type. Raises RecordError."""
     try:
         data = json.loads(text)

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import ClusterView
@@ -80,8 +80,6 @@ SUSPICION_SEARCH_RECORDS = 20
 
 ALARM_SEARCH_RECORDS = 20_000
 """How many of the newest records are searched for false alarms and refused failovers."""
-
-T = TypeVar("T")
 
 
 class History:
@@ -236,7 +234,7 @@ class History:
     def select(self, sql: str, parameters: Any = ()) -> list[Any]:
         return self.read(lambda db: db.execute(sql, parameters).fetchall())
 
-    def read(self, read: Callable[[sqlite3.Connection], T]) -> T:
+    def read[T](self, read: Callable[[sqlite3.Connection], T]) -> T:
         try:
             with self.reading:
                 return read(self.db)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 from failoverd.core.state.machine import Machine
 from failoverd.journal import database_file, schema
@@ -14,8 +13,6 @@ from failoverd.journal.queries import History
 from failoverd.journal.records import FalseAlarm, Record, TimedEntry
 
 FILE_NAME = "journal.sqlite3"
-
-T = TypeVar("T")
 
 
 class JournalReader:
@@ -72,7 +69,7 @@ class JournalReader:
         """
         return sorted(self.directory.glob(f"{self.path.stem}-*{self.path.suffix}"), reverse=True)
 
-    def _in_each_file(self, read: Callable[[History], T]) -> Iterator[T]:
+    def _in_each_file[T](self, read: Callable[[History], T]) -> Iterator[T]:
         """Call the function `read` on each journal file, newest first, and yield its results.
 
         Older files that cannot be read are skipped.

@@ -254,8 +254,8 @@ def _is_same(name: str, now: Any, then: Any) -> bool:
         case str(), str() if is_prose:
             return bool(now) == bool(then)
         case list(), list():
-            same = len(now) == len(then)
-            return same and (is_prose or all(map(_is_same, [""] * len(now), now, then)))
+            items_are_same = map(_is_same, [""] * len(now), now, then, strict=True)
+            return len(now) == len(then) and (is_prose or all(items_are_same))
         case {"_kind": _}, {"_kind": _}:
             # A field that an earlier release did not write is not a difference.
             return all(_is_same(field, now.get(field), value) for field, value in then.items())

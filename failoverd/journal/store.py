@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from failoverd.core.facts.cluster import ClusterView
 from failoverd.core.reporting.journal_entry import JournalEntry
@@ -50,8 +50,6 @@ REPEATED_WITHIN = 8
 
 If it is identical to one of them, that record's repeat count is increased instead of adding a row.
 """
-
-T = TypeVar("T")
 
 
 class Journal(JournalReader):
@@ -212,7 +210,7 @@ class Journal(JournalReader):
 
         try:
             return self._retry_if_damaged(step)
-        except (sqlite3.Error, OSError, JournalError):
+        except sqlite3.Error, OSError, JournalError:
             return False
 
     def _check(self) -> bool:
@@ -228,7 +226,7 @@ class Journal(JournalReader):
             self._write_thread.submit(self._replace_damaged_file, str(error))
         return self._checked is not None
 
-    def _retry_if_damaged(self, write: Callable[[], T]) -> T:
+    def _retry_if_damaged[T](self, write: Callable[[], T]) -> T:
         """Run the write. If the file is damaged, replace it and try once more."""
         try:
             return write()
@@ -293,7 +291,7 @@ class Journal(JournalReader):
         rows = self._history.select(f"SELECT * FROM {table} WHERE cluster = ?", (cluster,))
         return {tuple(key): count for _, *key, count in rows}
 
-    def in_background(self, work: Callable[[], T]) -> Future[T]:
+    def in_background[T](self, work: Callable[[], T]) -> Future[T]:
         """Run work that reads the journal or writes files in a background thread, in order."""
         return self._background.submit(work)
 

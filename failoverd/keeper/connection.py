@@ -188,7 +188,7 @@ class ReplicationConnection:
         while data:
             try:
                 data = data[self._socket.send(data) :]
-            except (BlockingIOError, ssl.SSLWantWriteError):
+            except BlockingIOError, ssl.SSLWantWriteError:
                 self._await(select.POLLOUT)
 
     def has_unacknowledged_data(self) -> bool:
@@ -226,7 +226,7 @@ class ReplicationConnection:
         space = self._reader.space()
         try:
             count = stream.recv_into(space)
-        except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError:
             return True
         if not count:
             self._is_unanswered = False

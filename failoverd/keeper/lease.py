@@ -56,7 +56,7 @@ def extend_leases(unattended_order: Callable[[], Order | None]) -> NoReturn:
                         time.sleep(EXTEND_EVERY_S)
                 _pause(pause_s, order, unattended_order)
                 pause_s = min(LONGEST_PAUSE_S, pause_s + EXTEND_EVERY_S)
-            except (LoginError, ProtocolError, ServerError, ValueError):
+            except LoginError, ProtocolError, ServerError, ValueError:
                 time.sleep(ANSWER_S)  # The server logs each refusal.
             except OSError:
                 pass

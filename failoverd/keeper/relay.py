@@ -160,7 +160,7 @@ class Relay:
             connection = connect(standby, TRIAL_LOGIN_NAME, self._wait, self._abandoned)
             with contextlib.closing(connection):
                 server = connection.identify()
-        except (OSError, LoginError, ProtocolError, ServerError):
+        except OSError, LoginError, ProtocolError, ServerError:
             return None
         return server if server.layout.system_identifier == standby.system_identifier else None
 

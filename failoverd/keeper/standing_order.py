@@ -44,7 +44,7 @@ def _digest(name: str | Path) -> str:
 def read_order(file: Path) -> Order | None:
     try:
         return decode_order(file.read_bytes())
-    except (OSError, ValueError, LookupError, TypeError):
+    except OSError, ValueError, LookupError, TypeError:
         return None
 
 

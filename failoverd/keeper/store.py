@@ -64,7 +64,7 @@ def read_identity(directory: Path) -> tuple[str, WalLayout] | None:
             return None
         name, history = fields.pop("name"), tuple(map(tuple, fields.pop("history")))
         return name, WalLayout(**fields, history=history)
-    except (FileNotFoundError, ValueError, LookupError, TypeError, AttributeError):
+    except FileNotFoundError, ValueError, LookupError, TypeError, AttributeError:
         return None
 
 

@@ -57,7 +57,7 @@ def is_behind(descriptor: int) -> bool:
     try:
         device, inode = map(int, os.environ.get("JOURNAL_STREAM", "").split(":"))
         stat = os.fstat(descriptor)
-    except (ValueError, OSError):
+    except ValueError, OSError:
         return False
     return (stat.st_dev, stat.st_ino) == (device, inode)
 

@@ -532,7 +532,7 @@ class SqlProbe:
         """Parse the status row that the host sent as JSON. Return None if it is invalid."""
         try:
             server = server_facts(json.loads(text), sent_at)
-        except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        except ValueError, LookupError, TypeError, AttributeError, RecursionError:
             return None
         return replace(self._with_session(server), session_since=sent_at)
 

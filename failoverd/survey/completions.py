@@ -7,15 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from failoverd.core.facts.values import Instant, NodeName
 from failoverd.core.readiness.rehearsal_results import NodeRehearsal
 from failoverd.core.readiness.steps import Step
 from failoverd.core.readiness.survey import HostReadiness, ServerReadiness
 from failoverd.core.state.machine import Machine
-
-Result = TypeVar("Result", ServerReadiness, HostReadiness, NodeRehearsal)
 
 
 def basis_of(machine: Machine, node: NodeName) -> object:
@@ -62,7 +60,7 @@ class Completions:
         self._completed[key], self._timeouts[key] = last, last.began_at
         return True
 
-    def merge(
+    def merge[Result: (ServerReadiness, HostReadiness, NodeRehearsal)](
         self,
         turn: Turn,
         steps: Iterable[Step],
@@ -91,7 +89,9 @@ class Completions:
         return {key: None if at is None else now - at for key, at in self._timeouts.items()}
 
 
-def with_results_of(step: Step, result: Result, source: Result | None) -> Result:
+def with_results_of[Result: (ServerReadiness, HostReadiness, NodeRehearsal)](
+    step: Step, result: Result, source: Result | None
+) -> Result:
     """Copy the fields that a step fills in from `source`. Without one, reset them."""
     declared = result.__dataclass_fields__
     values: dict[str, Any] = {

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
 
 from failoverd import clock
 from failoverd.config.models import Agent, AnyRung, Stop
@@ -55,7 +54,6 @@ Probes are retried so that a single transient error does not fail a check.
 
 NAME_S = 2.0
 SILENCE = frozenset({Outcome.TIMED_OUT, Outcome.OUR_FAULT, Outcome.LOST, Outcome.UNKNOWN})
-AnyReadiness = TypeVar("AnyReadiness", ServerReadiness, HostReadiness)
 
 
 @dataclass(frozen=True, slots=True)
@@ -287,7 +285,7 @@ async def _ipv4(host: str) -> str:
     return next((address for address in result if ":" not in address), "")
 
 
-async def _probe_until(
+async def _probe_until[AnyReadiness: (ServerReadiness, HostReadiness)](
     probe: Callable[[], Awaitable[tuple[Look, AnyReadiness | None]]], until: Instant
 ) -> tuple[Look, AnyReadiness | None]:
     """Run a probe, and report a timeout if it has not finished by the deadline `until`."""
@@ -299,7 +297,7 @@ async def _probe_until(
         return Look(Outcome.TIMED_OUT, began, clock.monotonic()), None
 
 
-async def _probe_with_retries(
+async def _probe_with_retries[AnyReadiness: (ServerReadiness, HostReadiness)](
     probe: Callable[[], Awaitable[tuple[Look, AnyReadiness | None]]], until: Instant
 ) -> tuple[Look, AnyReadiness | None]:
     """Run a probe, retrying a few times until it succeeds, and return the last attempt."""

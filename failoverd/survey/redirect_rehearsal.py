@@ -70,7 +70,7 @@ async def _ignore_unreachable(step: Awaitable[Problems]) -> Problems:
             return await step
     except TimeoutError:
         return [_timed_out(None)]
-    except (OSError, RedirectFailed, dns.DnsFailed):
+    except OSError, RedirectFailed, dns.DnsFailed:
         return []
 
 

@@ -166,7 +166,7 @@ async def accepts_connections(endpoint: tuple[str, int], timeout_s: float) -> bo
     try:
         async with asyncio.timeout(timeout_s):
             _, writer = await asyncio.open_connection(*endpoint)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
     writer.transport.abort()
     return True

@@ -13,7 +13,7 @@ import json
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from cryptography import x509
 
@@ -32,7 +32,6 @@ from failoverd.core.readiness.comparison.setting_rules import library_name
 from failoverd.transport.setting_values import locale_name, settings_with_files
 
 Fields = Mapping[str, Sequence[str]]
-Part = TypeVar("Part")
 
 _MALFORMED = (ValueError, TypeError, LookupError, AttributeError, OverflowError, RecursionError)
 _TEXT_SEARCH_SUFFIXES = {
@@ -85,7 +84,7 @@ def _samples(fields: Fields) -> dict[str, tuple[int, int]]:
     return samples
 
 
-def _optional(parse: Callable[[Fields], Part], fields: Fields) -> Part | None:
+def _optional[Part](parse: Callable[[Fields], Part], fields: Fields) -> Part | None:
     try:
         return parse(fields)
     except _MALFORMED:

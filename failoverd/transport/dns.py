@@ -73,7 +73,7 @@ def _errors_as_dns_failed(dns: Any) -> Iterator[None]:
         yield
     except DnsFailed:
         raise
-    except (TimeoutError, dns.exception.Timeout):
+    except TimeoutError, dns.exception.Timeout:
         raise DnsFailed("timed out") from None
     except EOFError:
         raise DnsFailed("the name server closed the connection during its reply") from None

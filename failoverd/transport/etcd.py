@@ -242,7 +242,7 @@ class EtcdClient:
         if self._token:
             try:
                 return await self._post(url, path, body)
-            except (_Unauthenticated, _InvalidArgument):
+            except _Unauthenticated, _InvalidArgument:
                 self._token = ""  # if the request itself is invalid, the retry fails too
         file = self._section.password_file
         try:
@@ -299,7 +299,7 @@ def _why_unavailable(error: Exception) -> str:
 def _parse_response(status: int, content: bytes) -> _Answer:
     try:
         answer = json.loads(content)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise _Unavailable(
             f"HTTP {status} response is not JSON: {_NO_JSON.get(status, _VERSION_HINT)}"
         ) from None

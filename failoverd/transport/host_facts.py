@@ -92,7 +92,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             unlogged_files=_unlogged_files(answer),
             unarchived_from=Lsn.parse(lsn) if (lsn := answer.field("unarchived_from")) else None,
         )
-    except (ValueError, LookupError):
+    except ValueError, LookupError:
         return None
 
 
@@ -112,7 +112,7 @@ def lock_wait(row: Mapping[str, Any]) -> LockWait | None:
 def _lock_wait_in(answer: HostAnswer) -> LockWait | None:
     try:
         return lock_wait(json.loads(answer.field("lock_wait") or "{}"))
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+    except ValueError, LookupError, TypeError, AttributeError, RecursionError:
         return None
 
 

@@ -164,5 +164,5 @@ async def _feed(
             stdin.write(block)
             await stdin.drain()
         stdin.write_eof()
-    except (BrokenPipeError, ConnectionResetError):
+    except BrokenPipeError, ConnectionResetError:
         pass  # the program has already printed why it stopped reading

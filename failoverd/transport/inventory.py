@@ -35,7 +35,7 @@ def parse_inventory(fields: Mapping[str, Sequence[str]]) -> Inventory | None:
             )
             for kind, name, database, plugin in cluster["objects"]
         ]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None
     inspected = dict(filter(None, map(_unlogged_relations, fields.get("unlogged", ()))))
     tables = [
@@ -67,7 +67,7 @@ def _unlogged_relations(line: str) -> tuple[str, tuple[list[str], int, list[str]
         database, tables, count, *rest = json.loads(line)
         sequences = [_text(name) for names in rest for name in names]
         return _text(database), ([_text(name) for name in tables], int(count), sequences)
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         return None
 
 

@@ -211,7 +211,7 @@ class KeeperProcess:
                 self._fail("its process does not respond")
             except ConnectionError:
                 return None
-            except (ValueError, TypeError, LookupError):
+            except ValueError, TypeError, LookupError:
                 self._fail("its report cannot be read")
                 break
         kill_keeper(self.pid)

@@ -113,7 +113,7 @@ class Console:
             kind, length = struct.unpack("!ci", await self._reader.readexactly(5))
             if 4 <= length <= LONGEST:
                 return kind, await self._reader.readexactly(length - 4)
-        except (EOFError, OSError):
+        except EOFError, OSError:
             pass
         # An invalid length is treated the same way, because the next message cannot be located.
         raise ConnectionResetError("PgBouncer's admin console closed the connection")
@@ -122,7 +122,7 @@ class Console:
 def _parse(read: Callable[[bytes], Sequence[str]], body: bytes) -> Sequence[str]:
     try:
         return read(body)
-    except (ValueError, struct.error, ProtocolError):
+    except ValueError, struct.error, ProtocolError:
         raise OSError("the reply of PgBouncer's admin console could not be parsed") from None
 
 

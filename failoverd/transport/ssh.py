@@ -162,7 +162,7 @@ def login_of(ssh: Ssh) -> Login:
     try:
         key = asyncssh.read_private_key(str(ssh.key))
         public_key = key.export_public_key().decode().strip()
-    except (OSError, ValueError, asyncssh.Error):
+    except OSError, ValueError, asyncssh.Error:
         public_key = ""  # the login attempt will report what is wrong with the key
     return Login(ssh.user, public_key)
 
@@ -433,7 +433,7 @@ class SshHost(Host):
                 await self._new_connection()
             except asyncssh.HostKeyNotVerifiable:
                 pass
-            except (asyncssh.Error, OSError, ValueError):
+            except asyncssh.Error, OSError, ValueError:
                 self._refused_since = self._refused_since or now
                 if now - self._refused_since < NO_LOGIN_S:
                     return
@@ -500,7 +500,7 @@ class SshHost(Host):
         """Log in. If that is refused, return an inherited connection, which is due for renewal."""
         try:
             return await self._connect_unless_paused()
-        except (asyncssh.PermissionDenied, asyncssh.ConnectionLost):
+        except asyncssh.PermissionDenied, asyncssh.ConnectionLost:
             line = next((line for line in self._inherited if line.usable), None)
             if line is None:
                 raise

@@ -7,14 +7,11 @@ a way out also takes steps that the search takes again later.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 MOST_ENTRIES = 100_000
 
 
-class Memo(Generic[T]):
+class Memo[T]:
     """Keeps the latest results, in two generations of which the older is dropped as a whole."""
 
     def __init__(self) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field, fields, replace
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from failoverd.core.policy import Policy
 from failoverd.core.state.effects import Effect, PreparePrimary, ReadSettings, Redirect, Salvage
@@ -26,10 +26,8 @@ _NO_FAULTS_OF_A_PAIR = ("orders", "power_cuts", "new_nodes", "commits", "begins_
 KINDS = tuple(f.name for f in fields(Budget) if f.name not in _NO_FAULTS_OF_A_PAIR)
 NOTHING = Budget()
 
-T = TypeVar("T", bound=Hashable)
 
-
-class Numbers(Generic[T]):
+class Numbers[T: Hashable]:
     """Assigns consecutive numbers to distinct values."""
 
     def __init__(self) -> None:

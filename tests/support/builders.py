@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
 
 from failoverd.core.facts.cluster import (
     ClusterView,
@@ -64,7 +63,6 @@ WORDS = Evidence("said")
 OWN = SavedSettings((("primary_conninfo", "host=192.0.2.11"),))
 
 NodeIs = Callable[[NodeName, float], NodeReport]
-Asked = TypeVar("Asked", bound=Effect)
 
 
 def look(outcome: Outcome, at: float, took: float = 0.01) -> Look:
@@ -300,7 +298,7 @@ class Daemon:
     def told(self, command: Command) -> Daemon:
         return self.happens(command)
 
-    def asked(self, kind: type[Asked]) -> list[Asked]:
+    def asked[Asked: Effect](self, kind: type[Asked]) -> list[Asked]:
         """Return the currently requested effects of this type."""
         return [effect for effect in self.asks if isinstance(effect, kind)]
 

@@ -62,8 +62,6 @@ def release_before(commit: str = PREVIOUS.commit) -> Path:
         raise NoHistoryError(f"git has no {commit[:12]} here: {packed.stderr.decode().strip()}")
     new = place.with_suffix(f".{os.getpid()}")
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
-        # Filters were added in Python 3.11.4, and Debian 12 has 3.11.2.
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(new)
     try:
         new.rename(place)

@@ -5,11 +5,9 @@ from __future__ import annotations
 import asyncio
 import selectors
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from failoverd.core.facts.values import Instant
-
-T = TypeVar("T")
 
 BEGAN = Instant(1000.0)
 
@@ -32,7 +30,7 @@ class _VirtualLoop(asyncio.SelectorEventLoop):
         return self._clock.now
 
 
-def run_in_virtual_time(main: Coroutine[Any, Any, T]) -> T:
+def run_in_virtual_time[T](main: Coroutine[Any, Any, T]) -> T:
     """Run the coroutine on a clock that starts at BEGAN."""
     with asyncio.Runner(loop_factory=_VirtualLoop) as runner:
         return runner.run(main)

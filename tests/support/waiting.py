@@ -8,16 +8,13 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterator
-from typing import Generic, TypeVar
-
-Found = TypeVar("Found")
 
 
 class NotYetError(AssertionError):
     """No answer is available yet. A wait retries on this error; elsewhere it fails the test."""
 
 
-def wait_until(
+def wait_until[Found](
     predicate: Callable[[], Found],
     timeout_s: float,
     what: str,
@@ -38,7 +35,7 @@ def wait_until(
     return wait.found
 
 
-async def until(
+async def until[Found](
     predicate: Callable[[], Found],
     what: str,
     timeout_s: float = 30.0,
@@ -57,7 +54,7 @@ def in_vain(timeout_s: float, what: str, evidence: str = "") -> AssertionError:
     return AssertionError(f"not within {timeout_s:g} s: {what}\n{evidence}".rstrip())
 
 
-class _Wait(Generic[Found]):
+class _Wait[Found]:
     found: Found
 
     def __init__(

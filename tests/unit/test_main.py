@@ -16,7 +16,7 @@ def test_old_python_is_refused_with_the_required_version():
         [sys.executable, "-c", script, "--version"], capture_output=True, text=True, check=False
     )
     assert result.returncode == 78
-    assert result.stderr.startswith("failoverd needs Python 3.11 or later")
+    assert result.stderr.startswith("failoverd needs Python 3.15 or later")
 
 
 def test_oldest_python_is_the_one_that_the_package_declares():

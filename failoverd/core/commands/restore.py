@@ -8,7 +8,6 @@ standbys' history. It is an ordinary failover, judged by what was known before t
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TypeVar
 
 from failoverd.core.commands.applied import Applied
 from failoverd.core.commands.suggestion import SEE_STATUS, suggesting
@@ -27,8 +26,6 @@ from failoverd.core.state.jobs import TRIES, Job, NodeJob
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Paused
 from failoverd.text import listed, shell_word, they
-
-Failover = TypeVar("Failover", events.OperatorFailover, events.OperatorVouches)
 
 
 def why_not_to_hold(machine: Machine, command: events.OperatorHolds, policy: Policy) -> str | None:
@@ -231,7 +228,9 @@ def goes_back(machine: Machine, command: events.OperatorFailover | events.Operat
     return command.trigger is events.Trigger.COMMAND and (machine.is_held or names_fork)
 
 
-def going_back(machine: Machine, command: Failover) -> tuple[Machine, Failover]:
+def going_back[Failover: (events.OperatorFailover, events.OperatorVouches)](
+    machine: Machine, command: Failover
+) -> tuple[Machine, Failover]:
     """Return the cluster state and the command by which such a failover is judged and begun.
 
     The command accepts an unknown loss on the primary, but no more lag than `max_data_loss`. A

@@ -14,11 +14,10 @@ import enum
 import functools
 import typing
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from failoverd.fast_replace import replace
 
-T = TypeVar("T")
 Field = dataclasses.Field[Any]
 
 
@@ -70,7 +69,7 @@ class Marks(typing.TypedDict, total=False):
 _MISSING: Any = dataclasses.MISSING
 
 
-def stored(
+def stored[T](
     default: T = _MISSING,
     *,
     factory: Callable[[], T] = _MISSING,
@@ -154,7 +153,7 @@ class MarkedFields:
                     _collect(value, pending)
         return values
 
-    def replace(self, root: T, change: Callable[[Field, Any], object]) -> T:
+    def replace[T](self, root: T, change: Callable[[Field, Any], object]) -> T:
         """Return a copy in which each marked field has the value `change(field, old_value)`."""
 
         def changed(item: Any) -> Any:

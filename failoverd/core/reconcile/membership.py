@@ -9,14 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import TypeVar
 
 from failoverd.core.facts.values import NodeName
 from failoverd.core.policy import Policy
 from failoverd.core.state.jobs import RECORDED, Job, NodeJob
 from failoverd.core.state.machine import Machine
-
-Value = TypeVar("Value")
 
 _JOBS_TO_KEEP = RECORDED - {Job.REJOINING}
 
@@ -33,7 +30,7 @@ def forget_removed_nodes(machine: Machine, policy: Policy) -> Machine:
     if not has_work and all(facts.keys() <= nodes.keys() for facts in known):
         return machine
 
-    def configured(facts: Mapping[NodeName, Value]) -> dict[NodeName, Value]:
+    def configured[Value](facts: Mapping[NodeName, Value]) -> dict[NodeName, Value]:
         return {node: value for node, value in facts.items() if node in nodes}
 
     memory = replace(

@@ -354,7 +354,7 @@ class EtcdLeadership(Leadership):
         self._stop_leading()  # An acceptance from an earlier term does not carry over.
         try:
             await self._take_over(leader, stored)
-        except (RecordError, JournalFailed):
+        except RecordError, JournalFailed:
             # Release the key so that another daemon can take over.
             self._leader_revision, self._stepped_down_at = 0, clock.monotonic()
             await self._client.give_up(self._leader_key, leader.created, LOOK_LIMIT_S)

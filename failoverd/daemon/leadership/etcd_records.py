@@ -347,5 +347,5 @@ def _parse_entry(text: str) -> ForeignEntry | None:
         entry = decode(JournalEntry, document.entry)
         dumps(entry)  # Reject an entry that could not be journaled.
         return ForeignEntry(WallTime(document.at), Epoch(document.epoch), entry)
-    except (ValueError, RecordError):
+    except ValueError, RecordError:
         return None

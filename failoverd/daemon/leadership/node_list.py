@@ -92,7 +92,7 @@ class KnownNodeList:
         self._file = directory / f"nodes-{cluster}.json"
         try:
             self._text = self._file.read_text(encoding="ascii")
-        except (OSError, ValueError):
+        except OSError, ValueError:
             self._text = ""
 
     def is_known(self, published: NodeList) -> bool:

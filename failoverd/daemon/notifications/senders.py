@@ -53,7 +53,7 @@ async def post_webhook(webhook: Webhook, body: bytes) -> None:
         raise NotTold(str(error)) from None
     except TimeoutError:
         raise NotTold(f"no answer in {webhook.timeout:g} s") from None
-    except (aiohttp.InvalidURL, UnicodeError):  # UnicodeError means an invalid host name.
+    except aiohttp.InvalidURL, UnicodeError:  # UnicodeError means an invalid host name.
         raise NotTold("the URL is invalid") from None
     except Exception as error:  # noqa: BLE001 - a failed delivery must never stop monitoring
         reason = getattr(error, "strerror", None) or type(error).__name__

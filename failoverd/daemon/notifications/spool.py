@@ -59,7 +59,7 @@ class Spool:
             try:
                 stored = json.loads(self._unwritten.get(file) or file.read_text())
                 return QueuedNotice(file, dict(stored["document"]), float(stored["noted_at"]))
-            except (ValueError, KeyError, TypeError):
+            except ValueError, KeyError, TypeError:
                 file.unlink(missing_ok=True)
         return None
 

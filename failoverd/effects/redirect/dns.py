@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 
 from failoverd.config import redirect_section as section
 from failoverd.core.facts.addresses import canonical_address
@@ -15,10 +14,8 @@ from failoverd.effects.context import RedirectAttempt, RedirectFailed, RedirectT
 from failoverd.transport.dns import DnsFailed, addresses
 from failoverd.transport.dns import lead as update
 
-T = TypeVar("T")
 
-
-async def _request(operation: Awaitable[T], command: str, attempt: RedirectAttempt) -> T:
+async def _request[T](operation: Awaitable[T], command: str, attempt: RedirectAttempt) -> T:
     began = attempt.context.monotonic()
     try:
         return await operation

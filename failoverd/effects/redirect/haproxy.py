@@ -68,7 +68,7 @@ def parse_servers(output: str) -> dict[str, Server]:
                 admitted=not int(row["srv_admin_state"]) & CLOSED,
                 agent=bool(int(row["srv_agent_state"]) & AGENT_CHECKED),
             )
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             continue
     return servers
 

@@ -35,7 +35,7 @@ def with_additions(text: str, additions: Mapping[str, Any]) -> str | None:
             lines = addition.replace("\n", "\r\n") if "\r\n" in text else addition
             edited = edited[:at] + lines + edited[at:]
         return edited if yaml.safe_load(as_yaml(edited)) == expected else None
-    except (yaml.YAMLError, ValueError):
+    except yaml.YAMLError, ValueError:
         return None
 
 
@@ -55,7 +55,7 @@ def without(text: str, place: Place) -> str | None:
         )
         edited = text[:start] + text[end:]
         return edited if yaml.safe_load(as_yaml(edited)) == expected else None
-    except (yaml.YAMLError, ValueError, LookupError, TypeError):
+    except yaml.YAMLError, ValueError, LookupError, TypeError:
         return None
 
 
@@ -73,7 +73,7 @@ def with_value(text: str, place: Place, value: object) -> str | None:
         start, end = (_index_in_original(mark.index, text, repaired) for mark in marks)
         edited = text[:start] + flow(value) + text[end:]
         return edited if yaml.safe_load(as_yaml(edited)) == expected else None
-    except (yaml.YAMLError, ValueError, LookupError):
+    except yaml.YAMLError, ValueError, LookupError:
         return None
 
 

@@ -20,7 +20,6 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeVar
 
 from failoverd.text import visible
 
@@ -182,11 +181,9 @@ class Shell:
         self.user = "root"
 
 
-Item = TypeVar("Item")
-Result = TypeVar("Result")
-
-
-def in_parallel(function: Callable[[Item], Result], items: Sequence[Item]) -> list[Result]:
+def in_parallel[Item, Result](
+    function: Callable[[Item], Result], items: Sequence[Item]
+) -> list[Result]:
     """Call the function for all items at once, and return the results in order."""
     with ThreadPoolExecutor(max(1, len(items))) as pool:
         return list(pool.map(function, items))

@@ -50,7 +50,7 @@ def patroni_replication(primary: Member) -> tuple[str, int] | None:
     try:
         settings = json.loads(primary.server.patroni_settings)
         count = max(1, int(settings.get("synchronous_node_count", 1)))
-    except (ValueError, TypeError, AttributeError):
+    except ValueError, TypeError, AttributeError:
         return None
     is_on, is_strict = (
         str(settings.get(key)).lower() in ("true", "on", "yes", "1", "quorum")
@@ -104,7 +104,7 @@ def read_other(text: str, file: str) -> ImportedNode:
     """Parse a repmgr.conf or a Patroni YAML file. Raises SetupError for anything else."""
     try:
         document = yaml.safe_load(text)
-    except (yaml.YAMLError, ValueError, RecursionError):  # an invalid date is a ValueError
+    except yaml.YAMLError, ValueError, RecursionError:  # an invalid date is a ValueError
         document = None
     if isinstance(document, dict) and isinstance(document.get("postgresql"), dict):
         return _patroni(document, file)

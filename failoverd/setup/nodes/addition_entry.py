@@ -96,7 +96,7 @@ async def _refuse_unless_haproxy_knows(cluster: Cluster, name: str, host: str, p
             try:
                 async with asyncio.timeout(config.timeout):
                     output = await haproxy.ask(config, [f"show servers state {config.backend}"])
-            except (OSError, TimeoutError):
+            except OSError, TimeoutError:
                 continue  # `failoverd check` reports an HAProxy that cannot be queried.
             server = config.servers.get(name, name)
             if not config.server and server not in parse_servers(output):

@@ -139,7 +139,7 @@ def _unreaped(server: Server) -> bool:
             pid = int(lock.read_text().split("\n", 1)[0])
             if state_letter(pid) in "ZX" or _is_exiting(pid):
                 return True
-        except (OSError, ValueError, IndexError):
+        except OSError, ValueError, IndexError:
             continue
     return False
 

@@ -36,7 +36,7 @@ asyncio.run(main())
 def has_ended(pid):
     try:
         return state_letter(pid) in "ZX"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True
 
 

@@ -7,7 +7,7 @@ import functools
 import shutil
 from collections.abc import Callable
 from pathlib import Path
-from typing import Protocol, Self, TypeVar
+from typing import Protocol, Self
 
 from tests.lab.harness.checks.commits import assert_one_primary
 from tests.lab.harness.clients.ledger import ApplicationHost, Ledger
@@ -18,14 +18,11 @@ from tests.lab.harness.machine import require_lab_machine
 from tests.lab.harness.network import Network
 from tests.lab.harness.python_tree import require_python
 
-AnyHost = TypeVar("AnyHost", bound=Host)
-
 
 class _Ends(Protocol):
     def stop(self) -> None: ...
 
 
-Ending = TypeVar("Ending", bound=_Ends)
 MONITOR_ADDRESS = "192.0.2.1"
 APPLICATION_ADDRESS = "192.0.2.2"
 
@@ -106,13 +103,13 @@ class Lab:
         pg3.clone_from(pg1, slot="pg3")
         return pg1, pg2, pg3
 
-    def connected(self, host: AnyHost) -> AnyHost:
+    def connected[AnyHost: Host](self, host: AnyHost) -> AnyHost:
         """Connect `host` to the network, and stop it when the lab stops."""
         self._hosts.callback(host.stop)
         self.network.connect(host)
         return host
 
-    def keep(self, resource: Ending) -> Ending:
+    def keep[Ending: _Ends](self, resource: Ending) -> Ending:
         """Stop `resource` when the lab stops."""
         self._hosts.callback(resource.stop)
         return resource

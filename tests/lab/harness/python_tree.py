@@ -42,9 +42,9 @@ def require_python(host: Host) -> None:
     """
     if type(host) in _VERIFIED_KINDS:
         return
-    program = "import asyncpg, failoverd, sys; print(sys.version_info[:2] >= (3, 11))"
+    program = "import asyncpg, failoverd"
     result = host.run([PYTHON, "-c", program], user=UNPRIVILEGED, check=False, env=ENVIRONMENT)
-    if result.stdout != "True\n":
+    if result.returncode:
         raise AssertionError(
             f"on the lab host {host.name} the user {UNPRIVILEGED} cannot use {PYTHON} and "
             f"{CHECKOUT}; are they readable for everybody (umask 022)?\n"

@@ -20,7 +20,7 @@ from tests.lab.harness.hosts.powered import PoweredHost, PoweredServer
 from tests.lab.ways_out.resources import ERRORS, FLAPS, GONE, KINDS, NoEffectError
 from tests.lab.ways_out.world import Repair, World
 
-Pauses = Generator[float, None, None]
+Pauses = Generator[float]
 
 PRIMARY, STANDBY, MONITOR = "primary", "standby", "monitor"
 """The roles that the hosts have when the case begins."""

@@ -9,7 +9,7 @@ import random
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Self, TypeVar
+from typing import Self
 
 from failoverd.core.reporting.next_steps import Action
 from tests.lab.harness.checks.figures import reports_since
@@ -21,8 +21,6 @@ from tests.lab.ways_out.on_call import Failure, Operator
 from tests.lab.ways_out.situations import SITUATIONS
 from tests.lab.ways_out.way_back import WayBack
 from tests.lab.ways_out.world import World
-
-Card = TypeVar("Card")
 
 FINAL_ENDINGS = ("power_cut", "power_cut", "machine_deleted", "shutdown", "data_deleted")
 """These are drawn more often, because a restart of the primary cannot end their outage."""
@@ -145,7 +143,7 @@ class _MonitorReboot:
         cluster.wait_until(lambda: cluster.status().get("state"), 60, "the daemon answers")
 
 
-def _deal(deck: Sequence[Card], seed: int) -> Card:
+def _deal[Card](deck: Sequence[Card], seed: int) -> Card:
     """Return the seed's card. The seeds from 1 use up the deck before it is shuffled again."""
     shuffles, position = divmod(seed - 1, len(deck))
     return random.Random(f"{deck} {shuffles}").sample(deck, len(deck))[position]

@@ -108,7 +108,7 @@ def _in_recovery(server: PoweredServer) -> bool | None:
         return None
     try:
         return server.in_recovery
-    except (AssertionError, subprocess.TimeoutExpired):  # On a failed disk, psql cannot run.
+    except AssertionError, subprocess.TimeoutExpired:  # On a failed disk, psql cannot run.
         return None
 
 

@@ -44,7 +44,7 @@ class Server:
             if self._context is not None:
                 await writer.start_tls(self._context)
             self.heard = await reader.read(1000)
-        except (ssl.SSLError, OSError, asyncio.IncompleteReadError):
+        except ssl.SSLError, OSError, asyncio.IncompleteReadError:
             pass
         finally:
             writer.close()

@@ -70,7 +70,7 @@ def _scrape(monitor: PoweredMonitor) -> str | None:
     fetch = [sys.executable, "-I", "-S", FETCH, LISTEN_ADDRESS, str(LISTEN_PORT), "10"]
     try:
         answer = json.loads(monitor.run_in_network(fetch, input="/metrics\n"))
-    except (AssertionError, subprocess.SubprocessError):  # The host has just lost power.
+    except AssertionError, subprocess.SubprocessError:  # The host has just lost power.
         return None
     return answer["body"] if answer["status"] == 200 else None
 

@@ -10,7 +10,7 @@ There are two builders, and the other modules of this folder are variants of the
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar
 
 from tests.lab.harness.checks.commits import Lost
 from tests.lab.harness.clients.ledger import Ledger
@@ -19,11 +19,8 @@ from tests.lab.harness.hosts.server import DatabaseHost
 from tests.lab.harness.lab import Lab
 from tests.support.waiting import wait_until
 
-Server = TypeVar("Server", bound=DatabaseHost)
-Result = TypeVar("Result")
 
-
-class LabCluster(Generic[Server]):
+class LabCluster[Server: DatabaseHost]:
     """Database servers, the monitor that manages them, and an application that writes to them."""
 
     poll_interval_s: ClassVar[float] = 0.1
@@ -49,7 +46,7 @@ class LabCluster(Generic[Server]):
     def status(self) -> dict[str, Any]:
         return self.monitor.status()
 
-    def wait_until(
+    def wait_until[Result](
         self,
         predicate: Callable[[], Result],
         timeout_s: float,

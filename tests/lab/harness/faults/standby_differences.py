@@ -130,7 +130,7 @@ def _set(
     try:
         apply(host)
         assert not host.sql("select name from pg_file_settings where error is not null")
-    except (AssertionError, NotYetError):
+    except AssertionError, NotYetError:
         restore()
         _restart(host)
         return None

@@ -10,7 +10,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import yaml
 
@@ -53,8 +53,6 @@ STILL_ARMING = ("about to", "just now")
 """What the status says before the first attempt to arm the dead-man switch has ended."""
 LENIENT = {"max_data_loss": "128MB", "max_unseen_writes": "10s", "restart_without_standbys": True}
 """The `failover` keys with which even a busy asynchronous cluster recovers without an operator."""
-
-Found = TypeVar("Found")
 
 
 class Unanswered(dict[str, Any]):
@@ -342,7 +340,7 @@ class Monitor(Host):
 
     # Waiting
 
-    def wait_until(
+    def wait_until[Found](
         self,
         predicate: Callable[[], Found],
         timeout_s: float,

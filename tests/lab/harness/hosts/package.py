@@ -7,7 +7,6 @@ import os
 import subprocess
 import sys
 import tempfile
-from importlib.metadata import version
 from pathlib import Path
 from typing import Self
 
@@ -104,28 +103,16 @@ def _package_of(commit: str, suffix: str) -> Path:
             source = Path(directory)
             run(["git", "clone", "--quiet", "--shared", "--no-checkout", CHECKOUT, source])
             run(["git", "-C", source, "checkout", "--quiet", commit])
-            files = build(source / "dist", source, _python_311_in(source / ".venv"))
+            files = build(source / "dist", source)
         for name, content in files.items():
             if (kind := Path(name).suffix) in INSTALLERS:
                 write_file(cached.with_suffix(kind), content)
     return cached
 
 
-def _python_311_in(directory: Path) -> str:
-    """Return a Python with the build tools. The builds of early releases refuse any but 3.11."""
-    uv, python = [sys.executable, "-m", "uv", "--quiet"], str(directory / "bin/python")
-    tools = [f"{name}=={version(name)}" for name in ("hatchling", "uv")]
-    for arguments in (
-        ["venv", "--python", "3.11", directory],
-        ["pip", "install", "--python", python, *tools],
-    ):
-        subprocess.run([*uv, *arguments], timeout=300, check=True)
-    return python
-
-
-def build(to: Path, source: Path = CHECKOUT, python: str = sys.executable) -> dict[str, bytes]:
+def build(to: Path, source: Path = CHECKOUT) -> dict[str, bytes]:
     """Build into that directory, and return the content of each file by name."""
-    environment = {**os.environ, "PYTHON": python}
+    environment = {**os.environ, "PYTHON": sys.executable}
     result = subprocess.run(
         [source / "packaging/build", to],
         env=environment, capture_output=True, text=True, timeout=600, check=False,

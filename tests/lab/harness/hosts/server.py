@@ -352,7 +352,7 @@ class DatabaseHost(Host):
         """Return the postmaster process, or None if it is not running."""
         try:
             pid = int((self.data / "postmaster.pid").read_text().split("\n", 1)[0])
-        except (OSError, ValueError):  # the file is missing or incomplete
+        except OSError, ValueError:  # the file is missing or incomplete
             return None
         alive = (process for process in self.processes("postgres") if process.state != "Z")
         return next((process for process in alive if process.pid == pid), None)

@@ -38,7 +38,7 @@ class Gate:
         armed = self._folder / "armed"
         try:
             moment, wanted_host, wanted = armed.read_text().rstrip("\n").split(" ", 2)
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return ""
         if host != wanted_host or wanted not in statement:
             return ""
