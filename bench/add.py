@@ -7,8 +7,6 @@ pg_basebackup only copies. Requires root.
     python -m bench.add [--trials 5] [--megabytes 1024] [--write docs/performance.md]
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import statistics

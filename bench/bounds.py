@@ -5,8 +5,6 @@ values do not follow docs/performance.md, since every run rewrites that page, an
 regressions would then pass.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from dataclasses import dataclass

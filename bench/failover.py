@@ -9,8 +9,6 @@ load affects them equally and their ratios are comparable. Requires root.
 Faults that are not run keep their existing rows in the page.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import random

@@ -8,8 +8,6 @@ therefore has separate sessions and sees only real responses, except to `AWAIT_W
     python -m bench.front FILE    # JSON: [{"port", "socket", "user", "password", "addresses"}]
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -4,8 +4,6 @@ The storm passes if there were never two primaries, no report is wrong about a l
 silent, a removed safeguard was named in time, and all nodes stream at the end.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

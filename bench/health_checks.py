@@ -10,8 +10,6 @@ the primary in order to tell idleness from a broken stream.
     python -m bench.health_checks [--seconds 20] [--write docs/performance.md]
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import statistics

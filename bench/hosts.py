@@ -8,8 +8,6 @@ program really run.
     python -m bench.hosts PLACE PORT    # PLACE: host_key, client_key.pub, VERB-PORT files, real
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import re

@@ -16,8 +16,6 @@ breakdown by host and process follows the table.
 Fails on a regression from the figure in bench/bounds.py, if its baseline was measured too.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import multiprocessing

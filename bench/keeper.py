@@ -9,8 +9,6 @@ pg_receivewal, that keeper recycles no segments.
 The labs are in TMPDIR, which must be on a real disk. Needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

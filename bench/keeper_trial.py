@@ -5,8 +5,6 @@ and there is no needless stop, nor a needless wait of more than 2 s. tests/lab/u
 defines both.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Writes results to docs/performance.md, which shows fewer columns than the benchmarks print."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterable, Mapping

@@ -3,8 +3,6 @@
 Patroni is installed once under .cache and is not part of failoverd.
 """
 
-from __future__ import annotations
-
 import functools
 import subprocess
 import sys

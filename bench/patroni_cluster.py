@@ -1,7 +1,5 @@
 """Patroni with its default settings on hosts that really boot, and its etcd on the monitor."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Mapping
 from typing import Any, ClassVar, Self

@@ -14,8 +14,6 @@ code has changed. The exit status is 1 for a broken promise, or at full scale fo
 the figures in bench/bounds.py. Needs root and 12 GB of memory.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import multiprocessing

@@ -12,8 +12,6 @@ than 1 s longer than its switchover's, or longer than Patroni's with either of i
 Needs root, and 12 GB of memory for `large` at full scale.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

@@ -6,8 +6,6 @@ in turn.
     python -m bench.restart [--trials 5] [--write docs/performance.md]
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import tempfile

@@ -8,8 +8,6 @@ after 2 s. Fails on a regression from the virtual IP's figures in bench/bounds.p
     python -m bench.routes [--trials 5] [--write docs/performance.md]
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

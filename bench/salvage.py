@@ -9,8 +9,6 @@ Requires root.
                             [--reconnect-ms 20] [--write docs/performance.md]
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import statistics

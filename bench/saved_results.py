@@ -1,7 +1,5 @@
 """Names the directory in which a resumable benchmark keeps its results."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from pathlib import Path

@@ -8,8 +8,6 @@ unless `--direct` is given.
     python -m bench.scale [--loads 1@1s,200@1s/10s] [--trials 5] [--write docs/performance.md]
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import contextlib

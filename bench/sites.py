@@ -5,8 +5,6 @@ python -m bench.sites [--trials 7] [--write docs/performance.md]
 The remote standby is 40 ms away. Fails on a regression from the figure in bench/bounds.py.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import statistics

@@ -5,8 +5,6 @@ python -m bench.slots [--trials 5] [--majors 13 16 18] [--write docs/performance
 Fails on a regression from the figures in bench/bounds.py. The baseline is the first version.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import tempfile

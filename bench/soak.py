@@ -6,8 +6,6 @@ files, threads, journal size, event loop lag or failover time have grown by the 
     python -m bench.soak [--minutes 480] [--seed 7]
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

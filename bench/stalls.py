@@ -7,8 +7,6 @@ The same command resumes an interrupted run, unless the source code has changed.
 1 if a trial fails as it would in `make ways-out DRAWN=1`. Needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

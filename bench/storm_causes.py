@@ -4,8 +4,6 @@ This reads only what bench/storm_facts.py has saved, so it can be changed withou
 A cause says what the cluster was waiting for at that moment, not which earlier event led there.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections import Counter

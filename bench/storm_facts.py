@@ -3,8 +3,6 @@
 Times are seconds since the storm began. Hosts are named after their role at that time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import json

@@ -1,7 +1,5 @@
 """The ratio of two tools' seconds without a write, with its confidence interval."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Plays one storm on a booted cluster, judges the outcome and saves the evidence."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -31,8 +31,6 @@ storm that failed, recovered slowly or needed a command other than `setup`.
 bench/keeper_trial.py describes --waits, which plays keeper storms. It also sets rejoin_delay to 0.
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import contextlib

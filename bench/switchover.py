@@ -3,8 +3,6 @@
 python -m bench.switchover [--trials 5] [--write docs/performance.md]
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import tempfile

@@ -12,8 +12,6 @@ throttled to the same share at the same time, under the lab's light client or a 
 Fails on a failover, or if failoverd misses one of the goals in `missed_goals`.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

@@ -12,8 +12,6 @@ With --keeper, failoverd runs alone, with the keeper and `synchronous: strict`. 
 either client then fails the run.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import os

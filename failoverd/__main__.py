@@ -4,8 +4,6 @@ Operator signals are blocked before the slow imports, because their default acti
 daemon that is still starting.
 """
 
-from __future__ import annotations
-
 import gc
 import signal
 import sys

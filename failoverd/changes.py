@@ -5,8 +5,6 @@ unknown counts as made. A dry run takes the path of the real command and ends at
 which is why its prediction cannot differ from what the command would do.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Decisions use monotonic time (rule 16). Wall time is for display, and for what m
 restart of the daemon: schedules, the limits of rule 14, pauses, maintenance and rolling restarts.
 """
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime
 

@@ -3,8 +3,6 @@
 Every function raises OSError. host_program/common/utilities.sh does the same for shell code.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

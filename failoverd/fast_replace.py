@@ -1,7 +1,5 @@
 """A faster `dataclasses.replace`, for large values copied thousands of times per second."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import TYPE_CHECKING, Any
 

@@ -9,8 +9,6 @@ getaddrinfo(3) cannot be cancelled. Each name therefore has at most one lookup a
 thread that belongs to no pool and does not delay the exit of the process.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import json

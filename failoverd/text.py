@@ -4,8 +4,6 @@ Names, paths, reasons and program output may contain any character. Use `html.es
 SVG, and failoverd.effects.conninfo for libpq connection strings.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable, Sequence

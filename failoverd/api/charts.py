@@ -1,7 +1,5 @@
 """Draw the charts of the last hours for the status page, as SVG."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from html import escape

@@ -4,8 +4,6 @@ File permissions control access to the Unix socket; TCP requires the token. Deta
 problem are logged but never sent to the client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import json

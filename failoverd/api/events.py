@@ -1,7 +1,5 @@
 """Serves `/api/v1/events`: recent events as JSON, or a live stream of server-sent events."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

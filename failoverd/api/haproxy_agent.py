@@ -7,8 +7,6 @@ answer. A daemon that is down or unsure therefore leaves every server as it is. 
 "Configuration Manual", agent-check.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """Serves Patroni-compatible health checks from the daemon, on one port per node."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -3,8 +3,6 @@
 Its tables carry the same information as its drawings, which are in topology.py and charts.py.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence

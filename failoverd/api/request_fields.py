@@ -1,7 +1,5 @@
 """Refuse a request with a field that its command would ignore, such as `dry_run`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Parses the HTTP requests of `failoverd restart`. Invalid input raises ValueError."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The read-only HTTP routes: status page, metrics, health, API and load balancer checks."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

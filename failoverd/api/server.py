@@ -5,8 +5,6 @@ the limit is therefore closed immediately, and TLS handshakes count toward the l
 Unix socket are not limited.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

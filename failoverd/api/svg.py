@@ -1,7 +1,5 @@
 """The elements that the status page's drawings share. They are sized for a phone screen."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from html import escape
 

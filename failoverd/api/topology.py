@@ -1,7 +1,5 @@
 """Draw the replication topology for the status page, as SVG."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """`failoverd accept`: accept a replaced server or a changed host key."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """`failoverd adopt`: accept a node as the primary."""
 
-from __future__ import annotations
-
 import click
 
 from failoverd.cli.context import Context

@@ -1,7 +1,5 @@
 """The first line of each plan that stops a server, which says what applications will notice."""
 
-from __future__ import annotations
-
 from failoverd.observability.documents import Status
 from failoverd.text import listed
 

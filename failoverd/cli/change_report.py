@@ -1,7 +1,5 @@
 """`--json` for the commands that change something: one object that says whether they did."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sys

@@ -3,8 +3,6 @@
 This module avoids slow imports.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

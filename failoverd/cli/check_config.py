@@ -1,7 +1,5 @@
 """`failoverd check --config-only`: validate a file, and compare it with the running daemon's."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`failoverd check` without a daemon: probes each node from this host and changes nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Collection

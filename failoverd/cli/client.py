@@ -1,7 +1,5 @@
 """Talks to the daemon over its Unix socket or HTTPS. This module avoids slow imports."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

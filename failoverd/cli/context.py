@@ -1,7 +1,5 @@
 """Helpers for all commands: daemon requests, cluster selection, questions and exit statuses."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

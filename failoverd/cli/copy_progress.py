@@ -1,7 +1,5 @@
 """Shows the progress of a node's base backup or pg_rewind until it has finished."""
 
-from __future__ import annotations
-
 import math
 import sys
 

@@ -1,7 +1,5 @@
 """The connection through which `setup`, `add` and `remove` use the daemon and wait for it."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """`failoverd failover` and `ack`: replace the primary now, or allow the daemon to do so again."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Any, NoReturn

@@ -1,7 +1,5 @@
 """`failoverd fence`, `unfence` and `confirm-fenced`: control whether a node counts as stopped."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from datetime import time as time_of_day
 from typing import Any

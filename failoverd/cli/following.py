@@ -4,8 +4,6 @@ The daemon journals and carries out each command. The CLI only sends it and show
 it can be interrupted at any time.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import NoReturn

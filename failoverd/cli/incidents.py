@@ -1,7 +1,5 @@
 """The commands `history`, `report` and `explain`."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The `failoverd` command line. Commands that query a daemon import little, to start quickly."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import json

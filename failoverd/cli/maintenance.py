@@ -1,7 +1,5 @@
 """`failoverd maintenance`: take a node or the whole cluster out of automatic care for a while."""
 
-from __future__ import annotations
-
 import functools
 import sys
 

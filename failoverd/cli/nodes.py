@@ -1,7 +1,5 @@
 """`failoverd add` and `failoverd remove`: change which nodes belong to a cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import sys

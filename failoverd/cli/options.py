@@ -1,7 +1,5 @@
 """The options that several commands share, and the global ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

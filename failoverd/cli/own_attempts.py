@@ -1,7 +1,5 @@
 """Holds a command back while the daemon is in the middle of a failover attempt of its own."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

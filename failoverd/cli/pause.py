@@ -1,7 +1,5 @@
 """`failoverd pause` and `resume`: suspend failovers, and allow them again."""
 
-from __future__ import annotations
-
 import click
 
 from failoverd.cli.change_report import report_option

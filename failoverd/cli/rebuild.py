@@ -1,7 +1,5 @@
 """`failoverd rebuild`, and the options and steps that `failoverd add` shares with it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import click

@@ -1,7 +1,5 @@
 """Prints what the daemon would do for a failover or a switchover, and what that would discard."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from typing import Any, NoReturn, cast

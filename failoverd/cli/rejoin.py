@@ -1,7 +1,5 @@
 """`failoverd rejoin`: bring a node back as a standby."""
 
-from __future__ import annotations
-
 import click
 
 from failoverd.cli.context import Context, fail

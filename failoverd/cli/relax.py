@@ -1,7 +1,5 @@
 """`failoverd relax`: allow asynchronous commits for a set time."""
 
-from __future__ import annotations
-
 import click
 
 from failoverd.cli.context import EXIT_USAGE, Context, fail

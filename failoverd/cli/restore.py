@@ -1,7 +1,5 @@
 """The two commands around a restore: `maintenance on NODE --restore`, and `adopt`."""
 
-from __future__ import annotations
-
 import math
 
 import click

@@ -4,8 +4,6 @@ The daemon performs the restarts. This command shows the plan and the progress. 
 `--reboot`, it also carries those out on each host when the daemon asks for it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import sys

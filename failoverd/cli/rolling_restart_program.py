@@ -4,8 +4,6 @@ It uses the operator's own SSH login, as `failoverd setup` does. The daemon neve
 so its restricted SSH key stays unable to run arbitrary commands.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import threading

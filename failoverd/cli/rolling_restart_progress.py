@@ -1,7 +1,5 @@
 """Follows a rolling restart to its end, and prints its progress and its verdict."""
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The parts of `failoverd restart --reboot` that run in the operator's command."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """`failoverd set`: change PostgreSQL settings on every node. This module avoids slow imports."""
 
-from __future__ import annotations
-
 import getpass
 import sys
 

@@ -1,7 +1,5 @@
 """The steps of `failoverd set`: log in to the hosts, try the change, show it, and write it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import click

@@ -1,7 +1,5 @@
 """`failoverd setup`: puts running PostgreSQL servers under failoverd's monitoring."""
 
-from __future__ import annotations
-
 import functools
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The text of `failoverd status` and `failoverd list`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from failoverd.cli.following import drill_notes

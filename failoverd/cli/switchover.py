@@ -1,7 +1,5 @@
 """`failoverd switchover` and `drill`: move the primary without data loss."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 

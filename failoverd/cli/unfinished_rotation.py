@@ -3,8 +3,6 @@
 The daemon cannot tell, because it may see only systemd's copy of a file.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path

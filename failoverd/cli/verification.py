@@ -1,7 +1,5 @@
 """Wait until a probe that was made after a command shows the command's effect."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 

@@ -7,8 +7,6 @@ A command usually needs only one of the functions that are built on `polls`:
 - `wait_until` waits for anything else, such as the first probe of a host.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """Tell from the configuration file that commits wait or will wait, where no daemon can."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

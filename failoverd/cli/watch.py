@@ -4,8 +4,6 @@ On a terminal, it redraws a single screen. In a pipe it prints a block for each 
 with `--json`. If the daemon does not respond, it keeps retrying.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -8,8 +8,6 @@ The secrets must not reach the disk or a backup, because their files may be encr
 They are kept in the runtime directory, which survives a restart of the daemon but not a reboot.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import stat

@@ -4,8 +4,6 @@ Python 3.13 and later enforce RFC 5280 extension rules that OpenSSL does not enf
 They reject, for example, a server certificate without an authority key identifier.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import ssl

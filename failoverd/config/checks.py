@@ -1,7 +1,5 @@
 """Validates rules that span several keys, and the local files that the configuration names."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import ssl

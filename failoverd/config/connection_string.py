@@ -4,8 +4,6 @@ Error messages never quote the string, because it may contain a password. Source
 "Connection Strings".
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from pathlib import Path

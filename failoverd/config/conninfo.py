@@ -4,8 +4,6 @@ Source: PostgreSQL documentation, "Connection Strings", and src/interfaces/libpq
 which the tests compare against.
 """
 
-from __future__ import annotations
-
 import re
 from urllib.parse import unquote_to_bytes
 

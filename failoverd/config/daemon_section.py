@@ -1,7 +1,5 @@
 """The `daemon` section: HTTP access, leadership, notifications and logging."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Literal, Self
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """Default paths of the state directory and control socket, for the service and for users."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 pydantic's `use_attribute_docstrings` would do that on import, which delays the daemon's start.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import itertools

@@ -1,7 +1,5 @@
 """Lists the keys that two configurations write differently, and hides possible secrets."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ YAML 1.1 reads `1:30` as 90 and `010` as 8. This parser keeps both as text, and 
 decimal numbers.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from pathlib import Path

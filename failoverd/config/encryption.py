@@ -5,8 +5,6 @@ an earlier release has monitored, until `failoverd setup` has turned on TLS and 
 file. Only files on failoverd's host decide, so no answer of a server can make a login accept less.
 """
 
-from __future__ import annotations
-
 import enum
 import os
 from pathlib import Path

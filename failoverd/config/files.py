@@ -3,8 +3,6 @@
 Secrets are read each time they are used and are never cached.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 import stat

@@ -8,8 +8,6 @@ public, but pg_promote must be granted.
 Source: PostgreSQL documentation, "Predefined Roles", "Recovery Control Functions" and "pg_rewind".
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

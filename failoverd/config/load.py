@@ -3,8 +3,6 @@
 Each error has the form `problem (got ...); write fix`. Values that may be secret are never echoed.
 """
 
-from __future__ import annotations
-
 import copy
 import difflib
 import re

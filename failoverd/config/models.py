@@ -3,8 +3,6 @@
 The docstring under each key is published in the configuration reference and the JSON Schema.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Literal, Self
 

@@ -1,7 +1,5 @@
 """Derives the decision policy and each node's effective settings from the configuration."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection
 from pathlib import Path

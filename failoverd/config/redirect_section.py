@@ -1,7 +1,5 @@
 """The `redirect` section: targets that route applications to the primary."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Literal, Self
 

@@ -1,7 +1,5 @@
 """Settles the defaults for replication that depend on more than the configuration's text."""
 
-from __future__ import annotations
-
 import os
 
 from failoverd.config.daemon_section import Daemon

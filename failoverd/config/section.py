@@ -1,7 +1,5 @@
 """The base of every configuration section, and the sections that several others contain."""
 
-from __future__ import annotations
-
 import enum
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Validates the keys that refer to sites."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.config import models

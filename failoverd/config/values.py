@@ -1,7 +1,5 @@
 """The types of configuration values, with their validation."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from pathlib import Path

@@ -4,8 +4,6 @@ Every reply passes through `record_answer` first. If the current state requested
 transitions.py then chooses the next state from the updated cluster state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

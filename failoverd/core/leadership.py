@@ -12,8 +12,6 @@ A host refuses to start an action if, by its own clock, more than 2 s have passe
 that justified it (rule 6).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NewType

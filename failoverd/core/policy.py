@@ -1,7 +1,5 @@
 """The settings that decisions depend on. config/policy.py builds them from the configuration."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass, field

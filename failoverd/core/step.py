@@ -89,8 +89,6 @@ fence unless it is no longer needed, and an interrupted redirect goes on in Sett
 effects are derived as always. An effect may therefore run twice, and must be idempotent.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 A timer is a field with the mark `timer` (facts/storage.py), or a deadline that `wake_at` lists.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import stopped_long_enough_at

@@ -4,8 +4,6 @@ Each state has one function. Its return type lists the states that may follow, s
 rejects any other transition. wanted_effects.py lists the actions that each state runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any

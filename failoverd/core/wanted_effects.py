@@ -8,8 +8,6 @@ list of receivers, opens the primary's start gate and keeps its record current. 
 still start a primary whose gate stays closed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, FailsOver

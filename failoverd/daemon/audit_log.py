@@ -1,7 +1,5 @@
 """Records each operator command in the log and in `audit.log`: who ran it, and any refusal."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Tells what a reload would do with a file that is not installed yet. The functions block."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from failoverd.config.differences import differing_keys

@@ -1,7 +1,5 @@
 """Turns a cluster's section of the configuration into what its supervisor works with."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path

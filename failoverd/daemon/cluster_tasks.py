@@ -1,7 +1,5 @@
 """Starts and stops each cluster's tasks: monitoring, readiness checks and agent checks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

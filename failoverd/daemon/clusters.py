@@ -4,8 +4,6 @@ A reload adds, removes and changes clusters atomically. Clusters whose configura
 keep running undisturbed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Compare the configuration file with the running configuration, for a reload."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Builds the connections to nodes and redirect targets from the configuration."""
 
-from __future__ import annotations
-
 import functools
 import math
 import os

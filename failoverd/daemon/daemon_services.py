@@ -1,7 +1,5 @@
 """Builds the parts of the daemon that all of its clusters share."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from pathlib import Path
 

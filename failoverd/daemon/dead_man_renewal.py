@@ -10,8 +10,6 @@ Each renewal carries a time that the host has just reported, and counts from the
 replies stop, nothing that the daemon sends can therefore postpone the expiry.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import math

@@ -1,7 +1,5 @@
 """Tracks whether the disk of the journal is full, which no write shows while its reserve lasts."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ The commands come from the same code that would run them. They show the current 
 the current epoch (the number that increases with each incident).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Asks the servers for what a dry run needs to know beyond the cluster's state."""
 
-from __future__ import annotations
-
 import asyncio
 
 from failoverd.core.facts.unreplicated import Inventory

@@ -3,8 +3,6 @@
 Each effect delivers exactly one result, unless it is cancelled.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from dataclasses import replace

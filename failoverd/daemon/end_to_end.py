@@ -6,8 +6,6 @@ primary, and then regularly. The tasks are cancelled when a failover begins, and
 affect a failover decision. If neither is configured, no task runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ The results go into the incident's report. The state machine never sees them. No
 changes of roles.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace

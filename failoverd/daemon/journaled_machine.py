@@ -8,8 +8,6 @@ on the event loop, and the simulator (tests/sim) runs it in virtual time.
 Steps that need no outside reply are decided in the same turn, so their records share one write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Generator, Iterator
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Passes the core's orders to the keeper's process, as addresses and logins."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import socket

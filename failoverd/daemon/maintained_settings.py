@@ -1,7 +1,5 @@
 """List the settings of a cluster whose effects would outlast them, with the commands to undo."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

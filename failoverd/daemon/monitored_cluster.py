@@ -4,8 +4,6 @@ The supervisor reports each step and probe here. From here they reach the cluste
 metrics and readiness checks, the log, the notifications and the incident reports.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from dataclasses import replace

@@ -8,8 +8,6 @@ Slow answers lower the rate of every probe that starts a process, and a primary 
 does not count as failing (rule 35).
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

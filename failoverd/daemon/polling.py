@@ -1,7 +1,5 @@
 """Polls every node at a fixed interval, and immediately when a failure is suspected."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

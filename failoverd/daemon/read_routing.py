@@ -3,8 +3,6 @@
 This runs in separate tasks, so a failover never waits for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import deque

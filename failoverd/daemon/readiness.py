@@ -3,8 +3,6 @@
 The checks never change the cluster state, and no background round starts during an incident.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -1,7 +1,5 @@
 """Tells from a cluster's state when its readiness probes are outdated, and when they must wait."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from failoverd.core.facts.values import NodeName, Now

@@ -5,8 +5,6 @@ standbys. Given a password that the role does not have yet, they would all be lo
 therefore try it first, also after a reboot has erased which password was in use.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

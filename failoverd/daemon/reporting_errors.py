@@ -3,8 +3,6 @@
 A restarted daemon would meet the same defect at the same step, and never finish the failover.
 """
 
-from __future__ import annotations
-
 import contextlib
 import traceback
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Answers the requests that reach the daemon through its API or as signals."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The daemon process: signals, systemd integration, the HTTP servers and clean shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

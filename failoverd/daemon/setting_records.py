@@ -5,8 +5,6 @@ nothing is left of its effect, or until an operator deletes it to accept what is
 not in the journal, because each of several daemons has a configuration of its own.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import threading

@@ -5,8 +5,6 @@ daemon binds an abstract socket named after the cluster, which is released when 
 Source: unix(7).
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os

@@ -5,8 +5,6 @@ queue with one consumer. Each action delivers exactly one result, within its dea
 error terminates the daemon, and the next start resumes from the journal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping

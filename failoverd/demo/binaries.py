@@ -4,8 +4,6 @@ A download happens once and is kept in the user's cache. `postgresql.lock` pins 
 hash. A platform that is not in the lock file gets conda-forge's current packages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

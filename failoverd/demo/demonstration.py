@@ -4,8 +4,6 @@ Nothing is simulated. The demo runs the production daemon with a configuration f
 through its HTTP API and log as an operator would.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

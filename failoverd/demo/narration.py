@@ -3,8 +3,6 @@
 The events come only from the daemon's log and HTTP API.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Sets up a primary and a standby on loopback, and injects faults."""
 
-from __future__ import annotations
-
 import enum
 import os
 import secrets

@@ -4,8 +4,6 @@ It wraps initdb, pg_ctl, pg_basebackup and psql, and is not used by the daemon. 
 timeout and raises `PostgresFailed` with the program's output.
 """
 
-from __future__ import annotations
-
 import ctypes
 import itertools
 import os

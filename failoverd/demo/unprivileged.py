@@ -6,8 +6,6 @@ second is a user namespace that maps root to another user ID. The last is a plai
 `python -m failoverd.demo.unprivileged UID GID COMMAND...` runs a command in such a namespace.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

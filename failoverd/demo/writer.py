@@ -4,8 +4,6 @@ It is independent of failoverd. It keeps a session to each server and writes to 
 primary, like a driver with two hosts in its connection string.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import threading

@@ -4,8 +4,6 @@ PostgreSQL runs that command several times, without a timeout, before it complet
 connects to a new upstream.
 """
 
-from __future__ import annotations
-
 import math
 
 from failoverd.core.facts.cluster import Outcome

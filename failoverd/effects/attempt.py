@@ -1,7 +1,5 @@
 """One attempt at an action on a node: its calls, its command log and its result."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

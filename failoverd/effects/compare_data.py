@@ -7,8 +7,6 @@ changed before the position up to which the copy is complete, replay must have c
 The original may be stopped. Nothing is changed, and no table is locked or scanned.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Confirm a promotion: check the identity and timeline, commit a write, and read the server log."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import re

@@ -4,8 +4,6 @@ Source: PostgreSQL documentation, "Connection Strings", "The Password File"; GUC
 src/backend/utils/misc/guc-file.l for quoted settings.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """The context in which actions run: the nodes, the redirect targets and the clocks."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,7 +1,5 @@
 """Restart a server that is down."""
 
-from __future__ import annotations
-
 import asyncio
 
 from failoverd.core.facts.cluster import Guard

@@ -1,7 +1,5 @@
 """Fall back to the `replication` role if a standby cannot log in to its new upstream."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 
 from failoverd.config.conninfo import parse_conninfo

@@ -3,8 +3,6 @@
 daemon/dead_man_renewal.py renews it.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from failoverd.core.facts.cluster import UNANSWERED, Outcome

@@ -4,8 +4,6 @@ This needs no reply from that host. core/facts/dead_man.py has the argument and 
 A host that does reply is asked to end the lease early, which needs none of its disks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Mapping

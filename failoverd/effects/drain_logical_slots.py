@@ -4,8 +4,6 @@ A clean shutdown sends them the remaining changes, but it blocks writes and has 
 A backlog is therefore sent beforehand, while the primary still serves.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from failoverd.core.facts.values import Instant

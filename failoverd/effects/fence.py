@@ -4,8 +4,6 @@ The list of methods is called the fencing ladder. If no method succeeds, the fai
 commands that an operator can run instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import shlex

@@ -1,7 +1,5 @@
 """The outcomes of a fencing method, and the check for signs of life after an indirect fence."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 from collections.abc import Iterable

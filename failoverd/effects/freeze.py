@@ -3,8 +3,6 @@
 The standby's settings are saved in the journal before it is detached, without a password.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterable
 

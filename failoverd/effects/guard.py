@@ -5,8 +5,6 @@ This is done with a guard: a standby.signal file that failoverd writes and can r
 None of this may delay a promotion, so it runs afterwards.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Detach the keeper for an election, and read its WAL in the format of the verb `wal_send`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

@@ -3,8 +3,6 @@
 Each side writes to the application_name of its own session, and reads that of the other.
 """
 
-from __future__ import annotations
-
 from failoverd.core.facts.values import Epoch
 from failoverd.core.facts.watcher_report import READ_WATCHER, WatcherReport, parse_report
 from failoverd.transport.postgres import SqlSession

@@ -4,8 +4,6 @@ A trial login differs from the real one only in its application_name and its tim
 server for its system identifier and disconnects, so it uses no slot and never streams.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Apply the settings that slot synchronization needs, and drop slots that may have a gap."""
 
-from __future__ import annotations
-
 from failoverd.config.conninfo import NotUnderstood, parse_conninfo
 from failoverd.core.facts.logical_slots import HOLD_SLOT, SYNCHRONIZES_SINCE
 from failoverd.core.state.effects import MaintainSlots

@@ -1,7 +1,5 @@
 """Measure the WAL that exists only on the old primary or a diverged node. This is read-only."""
 
-from __future__ import annotations
-
 import contextlib
 
 from failoverd.core.diagnosis.restores import rebooted_text

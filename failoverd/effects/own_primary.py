@@ -1,7 +1,5 @@
 """Distinguish a primary of this cluster from another cluster's server at the same address."""
 
-from __future__ import annotations
-
 from failoverd.effects.attempt import LAST_LOOK_S, Attempt
 
 IDENTIFIER = "select system_identifier::text from pg_control_system()"

@@ -6,8 +6,6 @@ Once another daemon is the leader, no more calls are made to any host, even in t
 action.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any

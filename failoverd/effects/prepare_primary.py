@@ -5,8 +5,6 @@ would think that the new primary is still on the old timeline (PostgreSQL 15 and
 rewind required"). Source: PostgreSQL documentation, "pg_rewind".
 """
 
-from __future__ import annotations
-
 import base64
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Write the record with which the primary's host asks its peers (host_program/watcher/lease.sh)."""
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 from collections.abc import Collection, Mapping

@@ -16,8 +16,6 @@ PostgreSQL 17 and 18 it does not do while it waits for a lost primary. Source:
 src/backend/replication/logical/slotsync.c (ShutDownSlotSync).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 

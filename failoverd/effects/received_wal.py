@@ -5,8 +5,6 @@ silently discards every later commit. Source: src/backend/access/transam/xlogrec
 (ReadRecord). Replayed WAL needs no check, so a standby that has caught up is not delayed.
 """
 
-from __future__ import annotations
-
 from failoverd.core.facts.values import Lsn, NodeName, Timeline
 from failoverd.effects.attempt import Attempt
 from failoverd.effects.context import EffectContext

@@ -1,7 +1,5 @@
 """Bring up to date what a probe has found to be outdated on a node (reconcile/derived.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 

@@ -6,8 +6,6 @@ while the daemon restarts. Later calls poll its progress. If the primary changes
 pointed at the new one, and a copy that has lost its source starts again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Build the arguments with which the host program starts a rejoin or a rebuild."""
 
-from __future__ import annotations
-
 from failoverd.config.models import Replication
 from failoverd.core.policy import StepLimits
 from failoverd.core.state.rebuild import RebuildRequest

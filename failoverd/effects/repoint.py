@@ -9,8 +9,6 @@ would wait forever. So a retry first checks that the upstream still has it. Sour
 documentation, "Streaming Replication"; src/backend/access/transam/xlog.c, RemoveOldXlogFiles.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 

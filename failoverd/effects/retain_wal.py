@@ -5,8 +5,6 @@ All positions are rounded down to a segment, because a server removes whole segm
 resumes at the start of one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Mapping, Sequence

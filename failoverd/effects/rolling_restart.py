@@ -1,7 +1,5 @@
 """Restart a running server for `failoverd restart`, and find out what a restart would change."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Mapping, Sequence

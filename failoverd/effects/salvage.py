@@ -12,8 +12,6 @@ If both hosts support it, the WAL is sent as one compressed stream. Otherwise, a
 program of release 0.1.0, it is sent uncompressed in chunks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

@@ -4,8 +4,6 @@ PostgreSQL loads slots only when it starts, so the standby is restarted. The fil
 daemon, as in salvage.py, and host_program/wal/slot_salvage.sh describes them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from functools import partial

@@ -3,8 +3,6 @@
 Nothing is rewound or copied. The node can then take over, or rejoin if the primary returns.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from failoverd.core.facts.cluster import Guard, HostFacts

@@ -1,7 +1,5 @@
 """Open or close a node's start gate."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.cluster import GateState
 from failoverd.core.state.effects import SetGate
 from failoverd.core.state.results import GateSet

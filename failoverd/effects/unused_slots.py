@@ -4,8 +4,6 @@ An unused slot retains WAL until the disk is full. Only a physical slot that ser
 cluster is dropped, only while it is inactive, and only if no other node may need it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from failoverd.core.facts.cluster import ServerFacts

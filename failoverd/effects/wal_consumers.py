@@ -5,8 +5,6 @@ write meanwhile. The host program therefore disconnects those that are late (con
 standby of this cluster is disconnected only if it has stalled while another one is ahead of it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The WAL on a node's disk, as its host reports it."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 from dataclasses import dataclass, field

@@ -11,8 +11,6 @@ The subfolders only group the files. All functions share one namespace, and the 
 in the order of their names, so moving one does not change the program or its digest.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import re

@@ -5,8 +5,6 @@ a string (`0/3000148`). A field that an older version did not write takes its de
 malformed data raises a RecordError that gives its path.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools

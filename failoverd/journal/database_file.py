@@ -4,8 +4,6 @@ A file from an older version, or a damaged one, is never repaired in place: a ne
 and the old one is kept under another name.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """The errors of the journal. Their messages are meant for the operator."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import Generator

@@ -4,8 +4,6 @@ Such a cluster keeps its logins until setup has converted it (config/encryption.
 of the journal shows that release, so the daemon takes note of the clusters before it migrates that.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """Serializes records, and writes them and their counts to the journal's tables."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import sqlite3

@@ -6,8 +6,6 @@ failover are always kept free. Once the file may not grow, the oldest records ar
 Each cluster's saved state, and the start and end of its latest incidents, are never removed.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from dataclasses import dataclass

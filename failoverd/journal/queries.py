@@ -1,7 +1,5 @@
 """Reads incidents, false alarms and the inputs of decisions from one journal file."""
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from collections.abc import Callable, Sequence

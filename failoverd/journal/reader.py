@@ -1,7 +1,5 @@
 """Reads incidents from the current journal file and from older ones. It writes nothing."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path

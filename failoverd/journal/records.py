@@ -4,8 +4,6 @@ A suspected failure that never became an incident is kept as a false alarm, and 
 ID of its first record. A journaled decision can be recomputed from its recorded inputs (`Basis`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple

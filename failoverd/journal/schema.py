@@ -4,8 +4,6 @@ Each cluster's state has its own checksummed row, so startup needs to read nothi
 decision is stored with its inputs (its basis), for `failoverd explain`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import sqlite3

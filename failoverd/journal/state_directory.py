@@ -1,7 +1,5 @@
 """The lock and the identity of the daemon's state directory."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -8,8 +8,6 @@ validate the rest and keep the file within its limits, a few rows at a time. A d
 aside, and a new one is created from the cluster states in memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ Daemons of two versions read each other's records during an upgrade, and a journ
 years. A class or field may be renamed in the code, but its stored name must never change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from failoverd.core.facts.storage import Field, marks_of

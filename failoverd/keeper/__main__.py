@@ -3,8 +3,6 @@
 The service passes the path of a standing order. The daemon passes nothing, and uses pipes.
 """
 
-from __future__ import annotations
-
 import signal
 import socket
 import sys

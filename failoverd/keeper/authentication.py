@@ -6,8 +6,6 @@ and the proof of it is useless on any connection with another certificate.
 Source: PostgreSQL documentation, "SASL Authentication"; RFC 5802; RFC 5929; RFC 4013.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import functools

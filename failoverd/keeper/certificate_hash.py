@@ -6,8 +6,6 @@ Source: RFC 5929, section 4.1; RFC 5280, section 4.1; be_tls_get_certificate_has
 src/backend/libpq/be-secure-openssl.c.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 _RSA, _ECDSA, _SHA2 = "06092a864886f70d0101", "06082a8648ce3d0403", "06096086480165030402"

@@ -5,8 +5,6 @@ So a client keeps the socket of an unanswered request, and starts no other login
 until the server has closed it or its host has fallen silent.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -5,8 +5,6 @@ and after each change, with the number of the order that it has carried out. Dur
 two are of different releases, so each ignores the fields that it does not know.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, dataclass, field
 from typing import Any

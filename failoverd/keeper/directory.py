@@ -1,7 +1,5 @@
 """The files in the keeper's directory, and the space that they take. store.py orders the steps."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

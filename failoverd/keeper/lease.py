@@ -7,8 +7,6 @@ reads the watcher's clock, then sees that the journal is not locked, and the gra
 reading. So it never outlasts what the next daemon assumes, however late it arrives.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import select

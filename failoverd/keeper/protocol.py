@@ -3,8 +3,6 @@
 Source: PostgreSQL documentation, "Message Formats", "Streaming Replication Protocol".
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Mapping

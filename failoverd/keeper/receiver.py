@@ -8,8 +8,6 @@ Each connection begins with the store as it is found on disk, so every error has
 close everything, report the cause, and start again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

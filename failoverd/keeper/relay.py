@@ -5,8 +5,6 @@ themselves say they have, so that it does not fill up, and detaches if one of th
 relay is a thread of the keeper's process, and talks to the receiver as the daemon talks to a child.
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import signal

@@ -4,8 +4,6 @@ SIGHUP starts new processes from the installed code. Each ends its predecessor o
 to take over (relay.py), so an upgrade costs no more than a new login.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -5,8 +5,6 @@ earlier one (rule 27). It holds a password, and lies in memory: neither a reboot
 a disk brings back an old order.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

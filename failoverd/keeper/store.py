@@ -9,8 +9,6 @@ One write to `position` can therefore give up the name, even on a full disk, and
 the name with a position that hides a loss.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

@@ -5,8 +5,6 @@ cut, the keeper therefore follows the chain of records from the last position th
 Source: src/include/access/xlog_internal.h, src/include/access/xlogrecord.h.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import struct

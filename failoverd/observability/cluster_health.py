@@ -3,8 +3,6 @@
 The metrics, the status, the notifications and the readiness checks all read it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

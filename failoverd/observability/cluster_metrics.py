@@ -1,7 +1,5 @@
 """Counts one cluster's steps and probes for its metrics."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Mapping

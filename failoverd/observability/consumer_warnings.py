@@ -1,7 +1,5 @@
 """Warn before planned work takes a replication slot away from a backup server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.observability.documents import Status

@@ -1,7 +1,5 @@
 """Defines the metrics of the daemon itself, which have no `cluster` label."""
 
-from __future__ import annotations
-
 import platform
 
 import prometheus_client as prometheus

@@ -1,7 +1,5 @@
 """Build the JSON document of `failoverd diff`."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness.comparison.difference import Consequence, Difference
 from failoverd.core.readiness.difference_checks import comparison_of, differences_of

@@ -1,7 +1,5 @@
 """Extracts from an incident's journal entries whether the new primary was seen to work."""
 
-from __future__ import annotations
-
 from failoverd.core.readiness.end_to_end import ANSWERS, HANDOVER_ANSWERS, Duty, Reach
 from failoverd.core.reporting.journal_entry import JournalEntry
 from failoverd.journal.records import TimedEntries

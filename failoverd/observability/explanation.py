@@ -1,7 +1,5 @@
 """Builds the output of `failoverd explain`: each decision in an incident, with its reason."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any

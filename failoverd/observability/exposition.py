@@ -5,8 +5,6 @@ produce 185,000 lines every 15 s, and the library is more than ten times slower 
 prometheus.io/docs/instrumenting/exposition_formats.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import lru_cache

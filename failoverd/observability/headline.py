@@ -1,7 +1,5 @@
 """The first lines of `failoverd status` and of the status page, built from the status document."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from failoverd.core.facts.values import WallTime

@@ -4,8 +4,6 @@ Reading is too slow for the event loop, so it runs in threads. The list of incid
 the journal changes.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from dataclasses import replace

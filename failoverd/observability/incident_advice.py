@@ -1,7 +1,5 @@
 """The report's section "What to do next"."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.core.facts.values import NodeName

@@ -1,7 +1,5 @@
 """The report's checklist: which steps of a failover were done, with the evidence."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Compute the length of an incident's write outage from its journal entries."""
 
-from __future__ import annotations
-
 from itertools import pairwise, takewhile
 from typing import NamedTuple
 

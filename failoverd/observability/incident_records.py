@@ -1,7 +1,5 @@
 """Look up facts in the journal entries of one incident."""
 
-from __future__ import annotations
-
 import functools
 
 from failoverd.core.facts.cluster import SyncBypass

@@ -1,7 +1,5 @@
 """Builds the incident report, in Markdown and JSON, from the incident's journal entries."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Summarize an incident: how it ended, its outage and its loss."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.clock import iso_time

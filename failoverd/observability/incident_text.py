@@ -1,7 +1,5 @@
 """Word an incident's summary, for the status, the history, the reports and the notifications."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.loss_statement import unproven_loss_text
 from failoverd.observability.documents import IncidentSummary
 from failoverd.text import capital, listed, size, span

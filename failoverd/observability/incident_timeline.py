@@ -1,7 +1,5 @@
 """The milestones of an incident, for the report and the status page."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.clock import iso_time

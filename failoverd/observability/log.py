@@ -5,8 +5,6 @@ line goes to the journal with searchable fields. A repeated line is written once
 incident, each line carries the incident's number.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -4,8 +4,6 @@ Every series exists from the start with the value 0, because `increase()` misses
 first appears with 1. docs/metrics.md is generated from this file.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Builds one node's part of the status document."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

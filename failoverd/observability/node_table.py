@@ -1,7 +1,5 @@
 """The table of nodes in `status`, `list` and the page."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from failoverd.observability.documents import NodeStatus, Status

@@ -5,8 +5,6 @@ then refuses the command, as it would on any healthy cluster. Only the offer tel
 apart, so that the command line can report success for a step, and a refusal otherwise.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from failoverd.core.diagnosis.diagnosis import FINE

@@ -3,8 +3,6 @@
 The results are used only for reporting, never for decisions.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field, replace
 

@@ -1,7 +1,5 @@
 """Formats the progress of a base backup or rewind as one line, for terminals and the web page."""
 
-from __future__ import annotations
-
 from failoverd.observability.documents import ProgressStatus
 from failoverd.text import size, span
 

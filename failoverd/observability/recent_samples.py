@@ -3,8 +3,6 @@
 The values are kept in a fixed-size buffer in memory, so a restart clears them.
 """
 
-from __future__ import annotations
-
 import math
 from array import array
 

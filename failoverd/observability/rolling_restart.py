@@ -1,7 +1,5 @@
 """Builds the JSON documents that describe a rolling restart."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 
 from failoverd.core.commands.rolling_restart import (

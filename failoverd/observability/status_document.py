@@ -1,7 +1,5 @@
 """Builds the status of a cluster for the API, the page and the CLI. It contains no secrets."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The notes below the headline of the status: on nodes, the keeper, reads and redirect targets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.core.facts.clear_setting import clear_setting_command

@@ -1,7 +1,5 @@
 """Render the next steps of a status document, for the terminal, the log and notifications."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from failoverd.core.reporting.next_steps import Action, NextStep

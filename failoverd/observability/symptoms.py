@@ -1,7 +1,5 @@
 """Summarize the faults that the probes see and the readiness checks report too."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import Outcome

@@ -1,7 +1,5 @@
 """Builds the parts of a cluster's status that describe synchronous replication and the keeper."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.facts.keeper_text import keeper_state_text
 from failoverd.core.policy import Policy

@@ -7,8 +7,6 @@ Each band has a minimum width, so that 30 ms stays visible next to 3 s, and is l
 duration.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from html import escape

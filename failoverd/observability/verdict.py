@@ -4,8 +4,6 @@ The verdict is a list of observed problems, the most urgent first. All is well o
 empty. docs/monitoring.md states each threshold. No decision depends on the verdict.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 
 from failoverd.core.facts.values import NodeName, Now

@@ -5,8 +5,6 @@ asks for evidence of success, not of failure, so a fault that nobody foresaw fal
 Only announced work excuses an outage. The result is only reported, and affects no decision.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator
 from dataclasses import dataclass

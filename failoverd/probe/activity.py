@@ -1,7 +1,5 @@
 """Count a server's commits from poll to poll, and notice when they may have begun to fail."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 VACUUM FULL, REINDEX and DDL can lock a catalog for hours, so the status query reads none.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

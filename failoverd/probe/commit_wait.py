@@ -7,8 +7,6 @@ checkpoint, or a checkpoint's sync phase. The flag cannot be read, but a session
 src/backend/postmaster/checkpointer.c (CheckpointWriteDelay).
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from failoverd.transport.postgres import SqlSession

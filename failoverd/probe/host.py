@@ -1,7 +1,5 @@
 """Probes a node's host: the state of its server, and whether it can reach another node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 

@@ -9,8 +9,6 @@ Before PostgreSQL 15, reading them can block, so every test logs in unless conne
 Source: src/backend/utils/init/postinit.c (InitPostgres), src/backend/libpq/auth.c (auth_failed).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 The host is probed at longer intervals, and whenever the primary may have failed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Awaitable, Callable, Mapping

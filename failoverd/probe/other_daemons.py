@@ -1,7 +1,5 @@
 """Find the other daemons that monitor a server, by the names of their sessions."""
 
-from __future__ import annotations
-
 QUIET_S = 20
 """After this long without a query, a session counts as left behind by a lost host."""
 

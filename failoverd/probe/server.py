@@ -6,8 +6,6 @@ Source: PostgreSQL documentation, "System Administration Functions", "The Cumula
 System".
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import json

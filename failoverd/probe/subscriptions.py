@@ -4,8 +4,6 @@ This is a query of its own, because DROP SUBSCRIPTION can lock the catalog for a
 publisher takes to answer, and because an operator may have revoked the access to it.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import math

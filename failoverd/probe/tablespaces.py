@@ -1,7 +1,5 @@
 """Test the primary's tablespaces once its commits have stopped. The test write uses none."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 

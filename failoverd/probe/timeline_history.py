@@ -1,7 +1,5 @@
 """Reads a primary's timeline history on its host, once for each start and promotion."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Reads the shell scripts that setup sends to hosts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

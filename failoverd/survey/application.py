@@ -3,8 +3,6 @@
 Both come from the `application` section of the configuration.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from dataclasses import dataclass, replace

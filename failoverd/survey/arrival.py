@@ -1,7 +1,5 @@
 """Check whether a client connection, such as one through a proxy, has reached a given node."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness.end_to_end import Reach, Verification

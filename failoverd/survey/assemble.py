@@ -1,7 +1,5 @@
 """Combine the probe results and the cluster state into the input of the readiness checks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.replay import backlog_bytes

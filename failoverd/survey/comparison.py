@@ -7,8 +7,6 @@ All nodes are described at the same time, because comparing an old description w
 show false differences.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterator, Mapping, Sequence

@@ -3,8 +3,6 @@
 core/readiness/timeouts.py states the rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Collect a server's settings, access rules and files, to compare them with other nodes."""
 
-from __future__ import annotations
-
 import json
 
 from failoverd.core.readiness.comparison.description import Description

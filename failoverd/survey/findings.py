@@ -1,7 +1,5 @@
 """Run the readiness probes on servers, hosts and fencing methods, and store what they find."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace

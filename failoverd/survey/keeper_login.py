@@ -1,7 +1,5 @@
 """Build the keeper's login to a node, and test it."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 import ssl

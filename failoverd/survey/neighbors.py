@@ -1,7 +1,5 @@
 """Parse what a host reports about its other programs, and send a request to its responder."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

@@ -1,7 +1,5 @@
 """Find out whether systemd would start the running daemon again after a reboot."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 UNIT = "failoverd.service"

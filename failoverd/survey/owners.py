@@ -1,7 +1,5 @@
 """Tell the readiness checks whether `failoverd setup` or a template maintains the hosts."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.config.grants import HEALTH_ROLE

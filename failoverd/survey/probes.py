@@ -3,8 +3,6 @@
 primary_conninfo is never read in full, because it may contain a password.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

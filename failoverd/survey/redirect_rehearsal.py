@@ -1,7 +1,5 @@
 """Check, without changing anything, whether applications could be redirected to each node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Collection, Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """Verify that applications reach the primary, by connecting through each proxy or address."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace

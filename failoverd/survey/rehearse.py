@@ -3,8 +3,6 @@
 The readiness checks report the results.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 from collections.abc import Iterator, Mapping

@@ -3,8 +3,6 @@
 The node's host sends only the certificates in those files, never a key that is stored with them.
 """
 
-from __future__ import annotations
-
 import base64
 import ssl
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Resolve host names in the event loop, and map an address to the node it belongs to."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

@@ -4,8 +4,6 @@ Unlike failoverd's own sessions, this one changes no session settings: a pooler 
 to the next client of the same server connection. Everything runs in one read-only transaction.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable

@@ -9,8 +9,6 @@ This module always empties that queue. The host can then send only about two mor
 until the caller has consumed everything.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable

@@ -10,8 +10,6 @@ login was lost in that way, logins are made one at a time until one succeeds.
 The host program does the same for its logins (host_program/probes/probe_peer.sh).
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import math

@@ -3,8 +3,6 @@
 The result is used to compare each standby with the primary.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import ipaddress

@@ -3,8 +3,6 @@
 Source: RFC 2136, RFC 8945. Requires dnspython (the `dns` extra), which is imported on first use.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

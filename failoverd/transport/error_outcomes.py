@@ -12,8 +12,6 @@ name may have disappeared together with the node.
 "PostgreSQL Error Codes".
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -6,8 +6,6 @@ values are omitted. Renewing an expired lease returns 200 without a TTL. Source:
 cost 26 MB of memory for these few calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -5,8 +5,6 @@ status 0 means success (for `status`: on), 1 means failure, and 2 from `status` 
 ClusterLabs, "Fence Agent API" (doc/FenceAgentAPI.md).
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 

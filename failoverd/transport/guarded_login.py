@@ -3,8 +3,6 @@
 asyncpg gets to see only the errors and the final success of such a login.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import struct

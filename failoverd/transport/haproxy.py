@@ -3,8 +3,6 @@
 Source: HAProxy, "Management Guide", 9.3 (Unix socket commands).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

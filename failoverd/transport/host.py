@@ -4,8 +4,6 @@ The program is sent to a shell on standard input. Input data, if any, is sent ri
 program, which reads the data from file descriptor 3.
 """
 
-from __future__ import annotations
-
 import abc
 import asyncio
 import base64

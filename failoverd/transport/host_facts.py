@@ -1,7 +1,5 @@
 """Parse what the host program reports about a server's processes and files."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

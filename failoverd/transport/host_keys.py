@@ -1,7 +1,5 @@
 """Fetch host keys, and read and edit the known hosts file."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

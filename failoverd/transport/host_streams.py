@@ -5,8 +5,6 @@ COUNT is omitted, the data ends before the line that starts with `verdict=`. Dat
 fast as it is consumed, so only a few megabytes are in memory at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Protocol

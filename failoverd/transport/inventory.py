@@ -4,8 +4,6 @@ A script on the host collects the list (inventory.sh), because pg_hba.conf usual
 admits the monitoring role to only one database.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 

@@ -4,8 +4,6 @@ The keeper normally belongs to failoverd-keeper.service. Whenever that does not 
 runs one as its own child, and ends it as soon as the service is ready.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Run local programs with an enforced timeout, and use the local host as a database host."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

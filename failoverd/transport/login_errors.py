@@ -4,8 +4,6 @@ psql runs in the C locale, but the server may answer in another language. Of the
 only the names of files and settings are relied on.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import re

@@ -1,7 +1,5 @@
 """Remember how slowly a server or a host answers, and derive timeouts and intervals from that."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from failoverd.core.facts.values import Instant

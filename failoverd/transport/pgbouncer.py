@@ -5,8 +5,6 @@ only connects and authenticates, and this module then takes over the connection.
 "Admin console"; PostgreSQL, "Message Formats".
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Callable, Mapping, Sequence

@@ -6,8 +6,6 @@ probe's session is the exception: a new login would cost a slow server far more 
 which therefore stays in flight. Either way, the server's budget counts it (budget.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

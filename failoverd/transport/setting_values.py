@@ -4,8 +4,6 @@ pg_file_settings has values as they were written, such as `1GB` or `yes`. They a
 form that pg_settings uses. Source: PostgreSQL documentation, "Parameter Names and Values".
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable, Sequence

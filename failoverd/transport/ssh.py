@@ -10,8 +10,6 @@ limit: its connection is opened, and the surplus is closed later. The connection
 an incident are exempt from the limit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

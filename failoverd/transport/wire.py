@@ -4,8 +4,6 @@ The kernel of an overloaded host still acknowledges packets, and that of a lost 
 Source: tcp(7).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -4,8 +4,6 @@ Any commit makes `archive_timeout` complete a WAL file, and causes a checkpoint.
 therefore writes only if the server is busy, or if an application may be unable to write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from failoverd.core.facts.cluster import LOCK_NOT_AVAILABLE, NOT_TRIED, Look, Outcome

@@ -1,7 +1,5 @@
 """The printed psql command releases waiting commits on real servers, however they are set up."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

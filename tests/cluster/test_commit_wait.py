@@ -1,7 +1,5 @@
 """The probe reports that commits wait only once they do, on real servers."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """The SQL printed by `failoverd grants`, on every installed major version."""
 
-from __future__ import annotations
-
 import pytest
 from click.testing import CliRunner
 

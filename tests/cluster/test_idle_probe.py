@@ -1,7 +1,5 @@
 """Routine probes leave an idle server alone, and still notice what an application would."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Probes of real servers that hang, refuse connections or recover: timeouts and leaks."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import signal

@@ -1,7 +1,5 @@
 """Which of a real server's transactions show that it can commit (rule 36)."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Polls of a stalled server wait for no lock, and leave little behind on it (rule 35)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

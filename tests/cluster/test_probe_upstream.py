@@ -1,7 +1,5 @@
 """The status query finds the same upstream in `primary_conninfo` as libpq does."""
 
-from __future__ import annotations
-
 import json
 
 from failoverd.config.conninfo import parse_conninfo

@@ -1,7 +1,5 @@
 """Readiness checks on real servers: each detects its fault and passes after the printed fix."""
 
-from __future__ import annotations
-
 import datetime as dt
 import json
 import os

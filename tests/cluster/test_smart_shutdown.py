@@ -1,7 +1,5 @@
 """The sessions that failoverd keeps open, and a smart shutdown of a real server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from dataclasses import replace

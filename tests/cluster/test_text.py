@@ -1,7 +1,5 @@
 """PostgreSQL reads quoted names and literals back unchanged, in SQL and in pg_hba.conf."""
 
-from __future__ import annotations
-
 import json
 
 from hypothesis import HealthCheck, example, given, settings

@@ -1,7 +1,5 @@
 """On real servers, polls identify the commits that wait, and a weaker setting releases them."""
 
-from __future__ import annotations
-
 import base64
 import time
 

@@ -13,8 +13,6 @@ programs or other versions of the daemon rely on.
 Additions are allowed and removals are not, so only a release records `outputs.json` again.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import sqlite3

@@ -1,7 +1,5 @@
 """Derives the stored form of journaled classes from their current types."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import json

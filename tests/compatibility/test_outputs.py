@@ -1,7 +1,5 @@
 """Every externally visible name and code of the previous release still exists."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

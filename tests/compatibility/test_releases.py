@@ -1,7 +1,5 @@
 """The list of past releases agrees with the changelog and with git."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """This release undoes the setup.json of every release, and the previous one undoes this one's."""
 
-from __future__ import annotations
-
 import getpass
 import gzip
 import json

@@ -1,7 +1,5 @@
 """Data that the first release stored on disk and in etcd is read and written identically."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import subprocess

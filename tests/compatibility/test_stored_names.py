@@ -1,7 +1,5 @@
 """Renamed classes and fields keep their original names in journals and in etcd."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import typing

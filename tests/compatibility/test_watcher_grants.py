@@ -4,8 +4,6 @@ A host keeps the scripts of an earlier release until `setup` replaces them, and 
 long its grants are.
 """
 
-from __future__ import annotations
-
 from failoverd.core.facts.dead_man import (
     RENEWAL_SLACK_S,
     TTL_S,

@@ -1,7 +1,5 @@
 """Generates docs/configuration.md from the docstrings of the configuration models."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Writes the generated pages. Run by `make docs`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.docs.pages import PAGES

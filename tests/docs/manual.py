@@ -1,7 +1,5 @@
 """Generates the manual page and the shell completions from the CLI's commands."""
 
-from __future__ import annotations
-
 import re
 
 import click

@@ -1,7 +1,5 @@
 """Generates docs/metrics.md from the metric definitions."""
 
-from __future__ import annotations
-
 from failoverd.observability.daemon_metrics import DaemonMetrics
 from failoverd.observability.metrics import METRICS
 from tests.docs.configuration_page import linked

@@ -1,7 +1,5 @@
 """The pages that are generated from the source, so that they cannot drift from it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Every type of action (effect) needs a row. A test fails if one is missing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The published figures pass their benchmarks, and a regression fails them."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

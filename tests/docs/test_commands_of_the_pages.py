@@ -1,7 +1,5 @@
 """Every command block in the documentation is run, here or by the test that its marker names."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

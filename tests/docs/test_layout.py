@@ -1,7 +1,5 @@
 """Test modules are independent: shared code belongs in tests/support or a harness folder."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

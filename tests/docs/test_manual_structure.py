@@ -1,7 +1,5 @@
 """The manual's index is complete, and benchmarks can update their page."""
 
-from __future__ import annotations
-
 import re
 
 from click.testing import CliRunner

@@ -1,7 +1,5 @@
 """The documentation matches the code: commands, keys, links and tested conditions."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

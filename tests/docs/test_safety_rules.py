@@ -1,7 +1,5 @@
 """Each guarantee and each clause of a safety rule links to an invariant or test that exists."""
 
-from __future__ import annotations
-
 import re
 from string import ascii_lowercase
 

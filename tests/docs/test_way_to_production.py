@@ -1,7 +1,5 @@
 """The pages that lead to production are short, and define the few terms that they use."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Finds the words that a reader sees on a page, and failoverd's own terms among them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

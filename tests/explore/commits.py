@@ -4,8 +4,6 @@ The check follows what the clients were told, and never what the daemon believes
 every transition. Under `synchronous: unmanaged`, the loss limit is such an acceptance.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 Both the explorer and the simulator use these checks.
 """
 
-from __future__ import annotations
-
 from failoverd.core.facts.evidence import PROOF_LIFETIME_S
 from failoverd.core.state.effects import CloseTarget, Effect, Promote, Redirect, Unfence
 from failoverd.core.state.machine import Machine

@@ -1,7 +1,5 @@
 """Models each action (effect) of the daemon: how it changes the cluster, and what it returns."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any

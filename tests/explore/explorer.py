@@ -4,8 +4,6 @@ A state consists of the machine, the world, the last view of it, the pending eff
 remaining fault budget. States that differ only in absolute time or in retry counts are merged.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Fencing in the explorer's world: by the host program, an agent or the dead-man switch."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import ControlState

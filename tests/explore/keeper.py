@@ -3,8 +3,6 @@
 A synchronous commit reaches one receiver at once. Other receivers get it at any later time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ Nothing here has a duration. A lease may expire at any moment at which nobody vo
 watcher may release it at any moment, so the search covers every timing. Watchers are supervised.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

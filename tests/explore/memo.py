@@ -4,8 +4,6 @@ Many states share one machine, because a fault changes only the world and the bu
 a way out also takes steps that the search takes again later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 
 MOST_ENTRIES = 100_000

@@ -1,7 +1,5 @@
 """Generates the possible next events: replies, faults, commands and a killed daemon."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterator
 from dataclasses import replace

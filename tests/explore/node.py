@@ -1,7 +1,5 @@
 """A state of the search, and a minimal supervisor that applies one event to it."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Hashable
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Carries out one step of the status document in the explorer's world, exactly as it is offered."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -21,8 +21,6 @@ only by these rules:
 Each daemon's moves are computed once per side and world (tests/explore/sides.py).
 """
 
-from __future__ import annotations
-
 import argparse
 from array import array
 from collections import deque

@@ -1,7 +1,5 @@
 """Builds the probe reports that a daemon would get from the explorer's world."""
 
-from __future__ import annotations
-
 import functools
 
 from failoverd.core.facts.cluster import (

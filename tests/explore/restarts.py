@@ -1,7 +1,5 @@
 """Power cuts, boots, start gates and restarts in the explorer's world."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The explorer's invariants, and its check that a repaired cluster recovers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.evidence import ProofKind

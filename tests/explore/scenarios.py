@@ -1,7 +1,5 @@
 """The scenarios that are explored exhaustively, each with its fault budget and settings."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from failoverd.core.facts.cluster import GateState

@@ -3,8 +3,6 @@
 The host's wait has no duration here, so systemd may go on between any two steps of the daemon.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

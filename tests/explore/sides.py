@@ -5,8 +5,6 @@ pairs, and a daemon's moves depend only on its own side and the world. Each side
 because only elapsed time matters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field, fields, replace
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Freezing, thawing, repointing, salvage, promotion and rejoin in the explorer's world."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.divergence import Divergence

@@ -1,7 +1,5 @@
 """Builds keys that are equal for states that differ only in absolute time or retry counts."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 from collections.abc import Callable, Hashable, Mapping

@@ -1,7 +1,5 @@
 """The explorer's check that no acknowledged commit is given up, on scripted paths."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

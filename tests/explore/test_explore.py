@@ -1,7 +1,5 @@
 """Explores every event in every reachable state of a small cluster (-s prints figures)."""
 
-from __future__ import annotations
-
 import functools
 import gc
 import hashlib

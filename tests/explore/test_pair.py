@@ -1,7 +1,5 @@
 """Explores every interleaving of the first events of two independent daemons."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

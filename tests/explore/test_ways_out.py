@@ -1,7 +1,5 @@
 """Checks for a way out from whole small scenarios and samples of all, also with a host lost."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

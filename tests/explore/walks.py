@@ -1,7 +1,5 @@
 """Samples deep states of a scenario, which a breadth-first search reaches only after minutes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

@@ -8,8 +8,6 @@ confirmed primary. If no server has survived, the steps must name a host to brin
 The run from a state is deterministic, so it ends as soon as it joins one that has succeeded.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace

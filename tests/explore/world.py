@@ -5,8 +5,6 @@ like the real one: it probes before it acts, carries its epoch, and may take pla
 answer is lost.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """A journal that fuzz tests can corrupt."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.scenarios.catalog import CRASH, plan

@@ -1,7 +1,5 @@
 """A host and a PostgreSQL server that send malformed replies."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import socket

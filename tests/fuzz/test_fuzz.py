@@ -1,7 +1,5 @@
 """Malformed external input is rejected with a clear error, never with a traceback."""
 
-from __future__ import annotations
-
 import json
 import math
 import tempfile

@@ -3,8 +3,6 @@
 An unexpected exception stops the daemon, so no external reply may cause one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

@@ -3,8 +3,6 @@
 An unexpected exception stops the daemon, so nothing that others can write may cause one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -1,7 +1,5 @@
 """Mutated requests must get the same status from the shell responder and the daemon's parser."""
 
-from __future__ import annotations
-
 import json
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """The control socket answers any request, and accepts only commands that can be journaled."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client

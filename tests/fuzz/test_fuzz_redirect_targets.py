@@ -3,8 +3,6 @@
 An unexpected exception would stop the daemon, and a call that never returns would stall it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

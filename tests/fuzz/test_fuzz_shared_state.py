@@ -4,8 +4,6 @@ Anyone with write access to etcd can store a well-formed state. The daemon must 
 proof in that state, and values that do not match the configuration must not crash it.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any

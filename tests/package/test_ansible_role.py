@@ -1,7 +1,5 @@
 """The Ansible role agrees with its own documentation and with the schema and `failoverd setup`."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

@@ -1,7 +1,5 @@
 """The wheel and the source archive are complete and reproducible."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

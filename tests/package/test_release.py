@@ -1,7 +1,5 @@
 """A release is built only from a committed tree, and its demo runs outside the checkout."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The units that the package ships and that `setup` writes work on Red Hat's distributions."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

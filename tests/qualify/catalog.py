@@ -3,8 +3,6 @@
 An estimate only orders and sizes the work until the record has a measured duration.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

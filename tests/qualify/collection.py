@@ -1,7 +1,5 @@
 """Asks pytest which tests exist."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

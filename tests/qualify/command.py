@@ -7,8 +7,6 @@ and 2 after a refusal.
 
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

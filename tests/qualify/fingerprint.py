@@ -1,7 +1,5 @@
 """A fingerprint covers what a result depends on, so that the result outlives other changes."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import subprocess

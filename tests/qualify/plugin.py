@@ -1,7 +1,5 @@
 """A pytest plugin that lists tests, or runs some and writes each outcome as a line of JSON."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Generator, Sequence

@@ -1,7 +1,5 @@
 """Runs one batch, and turns what it writes into results."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

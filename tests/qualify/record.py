@@ -1,7 +1,5 @@
 """The record: an append-only file with one line of JSON for each result."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

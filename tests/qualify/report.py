@@ -1,7 +1,5 @@
 """Says what has passed, failed, been skipped and not been run."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Runs batches in parallel, and records their results until the time is up or a signal arrives."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Callable

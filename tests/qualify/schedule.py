@@ -1,7 +1,5 @@
 """Decides which units run, and in which order."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from enum import StrEnum

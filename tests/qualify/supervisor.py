@@ -7,8 +7,6 @@ clean up, and SIGKILL after the grace period. The processes that outlive it get 
 again, because some of them free a lab's disks and cgroups.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

@@ -1,7 +1,5 @@
 """No target, variant or file of tests is forgotten by both CI and `make qualify`."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

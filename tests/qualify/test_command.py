@@ -1,7 +1,5 @@
 """`make qualify` on a toy checkout, with real processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

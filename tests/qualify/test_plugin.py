@@ -1,7 +1,5 @@
 """The pytest plugin of `make qualify`, in a real pytest process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A unit is the smallest piece of work that has a result of its own, such as a test or a seed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 

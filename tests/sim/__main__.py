@@ -4,8 +4,6 @@ A failing seed is first shrunk to its fewest faults, unless `--whole` is given. 
 summary covers all timelines, so it shows whether a change to the simulator altered any run.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sys
 from collections import Counter

@@ -4,8 +4,6 @@ A run that violates an invariant is shrunk, and its timeline is printed. With `-
 violations are only listed by kind.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import multiprocessing

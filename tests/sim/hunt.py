@@ -3,8 +3,6 @@
 A run is a scenario name or a seed. An exception in the decision code also counts as a violation.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Iterator
 

@@ -3,8 +3,6 @@
 A seed is run twice. The first run repairs its faults. The second also loses hosts for good.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """The simulator runs the real effects, and says what it lacks when one of them changes."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import re

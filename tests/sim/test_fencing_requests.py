@@ -1,7 +1,5 @@
 """The simulated host program answers the table of requests that the real one must answer too."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.model import host_program

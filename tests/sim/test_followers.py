@@ -1,7 +1,5 @@
 """Followers' reports: a primary that one of them reaches is kept, and old reports expire."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.core.diagnosis import diagnosis

@@ -1,7 +1,5 @@
 """The shutdown of a host in the simulator is short, planned and harmless (rule 34)."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """The doubts about restored hosts (scenarios/images.py) leave ordinary failovers proven."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.faults.catalog import Fault

@@ -1,7 +1,6 @@
 """An invariant that has an exception still detects a defect just outside that exception."""
 
 # ruff: noqa: PLC0415 - the simulator must be imported after the defect is planted
-from __future__ import annotations
 
 import pytest
 

@@ -1,7 +1,5 @@
 """A logical slot survives the failovers that it should, and never has a gap (rule 28)."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.faults.catalog import Fault

@@ -1,7 +1,5 @@
 """Planted defects: each is detected or explained, and the recorded run still detects it."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

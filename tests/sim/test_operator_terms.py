@@ -1,7 +1,5 @@
 """What an operator reads in ordinary outages uses only the terms of the way to production."""
 
-from __future__ import annotations
-
 import html
 import re
 from collections import defaultdict

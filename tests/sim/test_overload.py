@@ -1,7 +1,5 @@
 """The daemon keeps to its budget on a struggling server, and does not replace it (rule 35)."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.model.plan import OVERLOAD_SEEDS, plan_of

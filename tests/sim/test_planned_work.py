@@ -1,7 +1,5 @@
 """Planned work in the simulator keeps unlogged rows, and every wait has a way out (rule 39)."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.scenarios.catalog import plan

@@ -1,7 +1,5 @@
 """In every simulated situation, a command that a refusal or the status suggests is accepted."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

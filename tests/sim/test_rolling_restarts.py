@@ -1,7 +1,5 @@
 """Rolling restarts in the simulator finish, and no fault during one violates an invariant."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.core.state.rolling_restart import RollingStep

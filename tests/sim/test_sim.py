@@ -1,7 +1,5 @@
 """The simulator: random seeds violate no invariant, and the model behaves as intended."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A primary that cannot commit is replaced in time, and no other one is (rule 36)."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.scenarios.catalog import plan

@@ -1,7 +1,5 @@
 """In the simulator, an unfit standby takes over only if nothing else can (rule 38)."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.model.plan import UNFIT_SEEDS

@@ -1,7 +1,5 @@
 """Refreshes and WAL retention reach their goal, and neither hinder nor endanger a failover."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

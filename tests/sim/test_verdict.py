@@ -1,7 +1,5 @@
 """In every simulated situation, the first line of the status is short, and names an outage."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.daemon.journaled_machine import StepDone

@@ -1,7 +1,5 @@
 """The operator and the oracle accept a way out that works, and reject every other."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

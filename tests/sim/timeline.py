@@ -1,7 +1,5 @@
 """Prints the timeline of a run, and shrinks a failing run to its fewest faults."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from dataclasses import replace

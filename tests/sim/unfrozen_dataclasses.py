@@ -5,8 +5,6 @@ the tests, which use the frozen classes, still check that nothing assigns to the
 `dataclasses.replace` inspects every field on every call, so it gives way to generated functions.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 from collections.abc import Callable

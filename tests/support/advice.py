@@ -1,7 +1,5 @@
 """What the status tells an operator about a node that is out of service."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.values import Now, WallTime
 from failoverd.core.reporting.advice import why_node_is_out
 from failoverd.core.reporting.way_back import way_back

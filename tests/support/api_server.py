@@ -1,7 +1,5 @@
 """A running HTTP API with tokens and TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

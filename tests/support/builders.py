@@ -3,8 +3,6 @@
 Each builder describes one node in one probe round, so a test states only what matters to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 

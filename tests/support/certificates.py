@@ -1,7 +1,5 @@
 """Issue TLS certificates and write them to files."""
 
-from __future__ import annotations
-
 import datetime as dt
 import ipaddress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Collect the decisions on warnings, which are constants of the readiness modules."""
 
-from __future__ import annotations
-
 import importlib
 import pkgutil
 

@@ -1,7 +1,5 @@
 """Load a configuration and collect its error messages."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.config.document import ConfigurationErrors

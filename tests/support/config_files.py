@@ -1,7 +1,5 @@
 """A minimal configuration, and a helper that writes it to a file."""
 
-from __future__ import annotations
-
 SHORT = """\
 clusters:
   main:

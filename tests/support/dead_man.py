@@ -1,7 +1,5 @@
 """Builders for a daemon with an armed dead-man switch."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.dead_man import HostClockReading, ServerRun

@@ -1,7 +1,5 @@
 """Extract the decisions of a scripted failover."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.values import Epoch
 from failoverd.journal.records import Basis, Record
 from tests.support.scripted_failover import failover

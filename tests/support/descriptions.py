@@ -1,7 +1,5 @@
 """Build descriptions of servers for tests of the comparison."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.readiness.comparison.description import (

@@ -1,7 +1,5 @@
 """Counts the file descriptors of the test process, to detect leaks."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

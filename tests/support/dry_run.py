@@ -1,7 +1,5 @@
 """Build the nodes that tests of `failoverd failover --dry-run` describe but never contact."""
 
-from __future__ import annotations
-
 from failoverd.effects.context import Node
 from failoverd.transport.local import LocalHost
 from failoverd.transport.postgres import SqlAddress

@@ -1,7 +1,5 @@
 """Builders that advance a daemon to each stage of a failover."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import Outcome

@@ -1,7 +1,5 @@
 """Fake hosts and an effect context for testing redirect targets."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass, field
 

@@ -5,8 +5,6 @@ The same table is played against the host program with real servers
 (tests/sim/test_fencing_requests.py), so the two cannot drift apart unnoticed.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

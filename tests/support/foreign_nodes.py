@@ -1,7 +1,5 @@
 """Nodes that belong to another cluster or are managed by Patroni."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.values import SystemIdentifier

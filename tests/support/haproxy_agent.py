@@ -1,7 +1,5 @@
 """A client that queries an agent check as HAProxy does."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.support.waiting import in_vain

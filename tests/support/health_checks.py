@@ -1,7 +1,5 @@
 """A load balancer's side of a health check."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """Builders for the hosts that `failoverd setup` has inspected, and for its plan."""
 
-from __future__ import annotations
-
 import json
 
 from failoverd.setup.hosts.findings import choose_servers, members, read_host

@@ -1,7 +1,5 @@
 """Write the installed host program to a directory, isolated from this machine's syslog."""
 
-from __future__ import annotations
-
 import shutil
 
 from failoverd.host_program.program import installed

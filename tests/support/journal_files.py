@@ -1,7 +1,5 @@
 """Stored journals of earlier schemas, and a small file system to run a journal on."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

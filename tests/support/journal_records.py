@@ -1,7 +1,5 @@
 """Write scripted failovers to a journal and read the records back."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import ClusterView

@@ -1,7 +1,5 @@
 """Builders for a cluster with `synchronous: strict` and the keeper."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from failoverd.core.facts.cluster import Outcome, Sender

@@ -1,7 +1,5 @@
 """Fill a journal with a long history."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Builders for clusters whose host program keeps a record and a lease."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import Guard, Outcome

@@ -1,7 +1,5 @@
 """Emit log events and capture the output."""
 
-from __future__ import annotations
-
 import os
 
 from failoverd.core.reporting.step_report import report_step

@@ -1,7 +1,5 @@
 """Builders for clusters whose primary has the logical slot `cdc`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from failoverd.core.facts.cluster import Slot, SlotSettings

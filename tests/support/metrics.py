@@ -1,7 +1,5 @@
 """Collect the metrics that a scripted failover produces."""
 
-from __future__ import annotations
-
 import functools
 from collections import Counter
 

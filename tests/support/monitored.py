@@ -1,7 +1,5 @@
 """Compare the queries of the alerts and the dashboard with the exported metrics."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

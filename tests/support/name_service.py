@@ -1,7 +1,5 @@
 """A name service for the domain `.test`, which a test can change, empty or hang."""
 
-from __future__ import annotations
-
 import collections
 import socket
 import threading

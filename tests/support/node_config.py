@@ -1,7 +1,5 @@
 """Build the configuration of a node."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.values import NodeName
 from failoverd.daemon.connections import nodes_of
 from tests.support.config_errors import load

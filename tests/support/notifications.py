@@ -1,7 +1,5 @@
 """A webhook receiver and a notifier that sends to it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """Finds Python 3.6, which runs the health check responder on RHEL 8."""
 
-from __future__ import annotations
-
 import functools
 import os
 import shutil

@@ -4,8 +4,6 @@ The notification, `status`, `history`, `report`, `explain` and `check` are rende
 from scripted views.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 
 from failoverd.cli.check import check_lines

@@ -1,7 +1,5 @@
 """Builders for a standby that someone promotes beside the daemon."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import ControlState

@@ -1,7 +1,5 @@
 """The facts (survey) of a pair that passes every readiness check, and ways to modify them."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Build a redirect target that runs a command."""
 
-from __future__ import annotations
-
 from failoverd.config.redirect_section import RedirectCommand
 from failoverd.effects.redirect.command import CommandTarget
 

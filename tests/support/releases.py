@@ -1,7 +1,5 @@
 """The list of past releases, and their code from git, for upgrade and downgrade tests."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

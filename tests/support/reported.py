@@ -1,7 +1,5 @@
 """A scripted cluster, configured as by `setup`, with its status, metrics and reports."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import GateState

@@ -1,7 +1,5 @@
 """Builders for a standby that lags when its primary crashes, and for salvage results."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.evidence import WalEnd, WalLoss

@@ -1,7 +1,5 @@
 """A scripted failover: the real state machine run on scripted views and replies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 

@@ -1,7 +1,5 @@
 """A scripted primary whose commits wait for a lagging standby until the daemon falls back."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import Sender

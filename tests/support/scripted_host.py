@@ -1,7 +1,5 @@
 """The base of hosts whose answers are scripted."""
 
-from __future__ import annotations
-
 from failoverd import clock
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.values import NodeName

@@ -1,7 +1,5 @@
 """A scripted primary that is slow and has a locked catalog, but still writes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import UNANSWERED, LockSession, LockWait, Outcome

@@ -6,8 +6,6 @@ the lib_t of everything in /usr/lib, the program stays in systemd's domain or do
 Source: corecommands.fc, libraries.fc and init.te in fedora-selinux/selinux-policy.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import PurePosixPath

@@ -1,7 +1,5 @@
 """Policies and daemons for a cluster whose three nodes are in sites."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.values import Lsn

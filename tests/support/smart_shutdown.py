@@ -1,7 +1,5 @@
 """Describes a server in a smart shutdown: it refuses new sessions, and waits for the open ones."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import Outcome

@@ -1,7 +1,5 @@
 """A source of status documents for the HTTP API."""
 
-from __future__ import annotations
-
 from failoverd.api.events import EventStream
 from failoverd.api.page import ClusterOnPage
 from failoverd.core.facts.values import Instant, WallTime

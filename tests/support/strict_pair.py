@@ -1,7 +1,5 @@
 """A pair with `synchronous: strict` and a keeper, and what an operator sees of it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 
 from failoverd.cli.status import status_screen

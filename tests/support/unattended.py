@@ -1,7 +1,5 @@
 """Builders for asynchronous clusters with lenient limits, start gates and a dead-man switch."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import ControlState, GateState, Guard, Outcome

@@ -1,7 +1,5 @@
 """A scripted cluster on which the advice for a blocked failover can be followed."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Callable

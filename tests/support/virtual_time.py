@@ -1,7 +1,5 @@
 """An event loop whose clock jumps to the next timer, for code that only sleeps and computes."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 from collections.abc import Coroutine

@@ -3,8 +3,6 @@
 Every timeout raises an error that starts with `not within` and includes the last observation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator

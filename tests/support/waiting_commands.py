@@ -1,7 +1,5 @@
 """Plays a command that waits against a scripted daemon, in virtual time, and records its output."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import itertools

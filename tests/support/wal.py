@@ -1,7 +1,5 @@
 """Build WAL in PostgreSQL's format, with small pages and segments and known record positions."""
 
-from __future__ import annotations
-
 import random
 import struct
 from dataclasses import dataclass, field

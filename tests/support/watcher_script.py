@@ -1,7 +1,5 @@
 """Reads the constants of the watcher's script and runs its functions, as a host receives them."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 

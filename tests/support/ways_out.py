@@ -1,7 +1,5 @@
 """Read the way out of an outage from a scripted daemon."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.commands.operator_commands import command_refusal

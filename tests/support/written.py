@@ -7,8 +7,6 @@ An HTML comment on the line above a block selects the test, so that readers do n
 - `<!-- run by FILE -->`: that file runs it on real servers.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

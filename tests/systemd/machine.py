@@ -1,7 +1,5 @@
 """A real systemd as PID 1, in a container over an overlay of this machine's own root."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

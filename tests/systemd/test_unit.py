@@ -1,7 +1,5 @@
 """The shipped unit and its sandbox, under a real systemd."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """New advice is wired in, documented, and names commands that exist."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

@@ -1,7 +1,5 @@
 """The entry point refuses a Python that is too old, before any import that would fail there."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tomllib

@@ -1,7 +1,5 @@
 """No code searches failoverd's own messages for a literal text, so that they can be reworded."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """No period follows a printed command, because an operator would paste it with the command."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from types import SimpleNamespace

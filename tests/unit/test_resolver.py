@@ -1,7 +1,5 @@
 """A name's last known address is used while it does not resolve, unless another machine has it."""
 
-from __future__ import annotations
-
 import socket
 import time
 

@@ -3,8 +3,6 @@
 Quoting for PostgreSQL is tested in tests/cluster/test_text.py.
 """
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from xml.etree import ElementTree as ET

@@ -1,7 +1,5 @@
 """Timeouts report the last observation, and `make ci` never reruns a violated guarantee."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

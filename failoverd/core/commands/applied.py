@@ -1,7 +1,5 @@
 """The result of applying an operator command."""
 
-from __future__ import annotations
-
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import State
 

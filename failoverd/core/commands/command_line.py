@@ -1,7 +1,5 @@
 """Format an operator command as the line that an operator pastes into a shell."""
 
-from __future__ import annotations
-
 from failoverd.core.state import events
 from failoverd.text import shell_word, typed_size
 

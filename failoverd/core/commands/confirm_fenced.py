@@ -4,8 +4,6 @@ An unreachable old primary may have kept committing, so the estimated data loss 
 size that `failoverd status` suggests for `--accept-loss` does not. See failover/loss_estimate.py.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.commands import restore

@@ -6,8 +6,6 @@ requires proof that the old primary is fenced, and still checks each server's id
 command explicitly allows that and gives a reason.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.commands import restore

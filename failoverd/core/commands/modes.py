@@ -3,8 +3,6 @@
 These are `pause`, `resume`, `ack`, `maintenance` and `relax`, and the holds.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.commands import restore

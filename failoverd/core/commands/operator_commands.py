@@ -1,7 +1,5 @@
 """The table of operator commands. Each has one function that refuses it and one that applies it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 

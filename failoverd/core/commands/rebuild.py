@@ -5,8 +5,6 @@ one rejoin and are discarded when it ends. A later automatic rejoin therefore ca
 `--in-place`, which deletes the old data first.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.commands.stopping_standby import how_to_avoid_waiting

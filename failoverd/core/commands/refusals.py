@@ -1,7 +1,5 @@
 """The refusals that several operator commands share."""
 
-from __future__ import annotations
-
 from failoverd.core.commands import restore
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.values import NodeName

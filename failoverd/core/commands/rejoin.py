@@ -1,7 +1,5 @@
 """Validate and apply the commands that bring a node back: `rejoin`, `rebuild` and `accept`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.commands import restore

@@ -5,8 +5,6 @@ A mistaken restore looks exactly like an intended one, so only an operator choos
 standbys' history. It is an ordinary failover, judged by what was known before the restore.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.commands.applied import Applied

@@ -3,8 +3,6 @@
 These are `adopt`, `fence` and `unfence`.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.commands import restore

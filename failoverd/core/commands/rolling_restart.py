@@ -7,8 +7,6 @@ It is also restarted in place if a switchover would lose data that replication d
 Source: PostgreSQL documentation, "Hot Standby", "Administrator's Overview".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Decide whether a standby in maintenance may be stopped without harming the primary."""
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.diagnosis import SEEN_DEAD
 from failoverd.core.facts.sync_guarantee import NAMED, parse_setting
 from failoverd.core.facts.values import NodeName

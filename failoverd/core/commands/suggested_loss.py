@@ -1,7 +1,5 @@
 """Decide whether a suggested `failoverd failover` needs `--accept-loss`."""
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.evidence import WalLoss
 from failoverd.core.policy import Policy

@@ -1,7 +1,5 @@
 """A refusal that suggests another command, which is printed only if it would be accepted."""
 
-from __future__ import annotations
-
 from failoverd.core.commands.command_line import as_command
 from failoverd.core.state import events
 

@@ -1,7 +1,5 @@
 """Begin, schedule and cancel a switchover."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.commands.applied import Applied

@@ -3,8 +3,6 @@
 Such a probe proves that the server is dead only if it has seen the same server alive before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import fields
 from operator import attrgetter

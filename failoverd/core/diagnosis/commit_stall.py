@@ -5,8 +5,6 @@ fails, and ends once the primary has worked steadily, or for most of the time. A
 failure unless `_is_excused` or `_works` names it.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Follow a commit that waits for a synchronous receiver. This is reported, and decides nothing."""
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.memory import CommitWait, Memory
 from failoverd.core.diagnosis.outage import is_gap
 from failoverd.core.facts.cluster import ServerFacts

@@ -4,8 +4,6 @@ Only a consumer knows where it must resume. The new primary may have removed tha
 have received it. A slot therefore stays in `Memory.slots_owed` until its consumer streams again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 

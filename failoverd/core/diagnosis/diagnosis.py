@@ -10,8 +10,6 @@ Each row also states whether and when its diagnosis calls for a failover, and ho
 appears in the log, the reports and the documentation.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import itertools

@@ -5,8 +5,6 @@ with its original. While such a receiver is connected, an acknowledged commit ma
 the cluster, so the synchronous guarantee is not relied on (rule 5).
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.memory import Memory

@@ -4,8 +4,6 @@ observation.py updates the `Memory` after each round. Whatever must survive a re
 with the cluster state; timestamps are valid only in this process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 

@@ -1,7 +1,5 @@
 """Remember where each server is installed, and notice when a node's identity changes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from failoverd.core.diagnosis.memory import Memory

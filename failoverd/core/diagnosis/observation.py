@@ -1,7 +1,5 @@
 """Merge the results of a round of probes (the view) into the `Memory`."""
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.calibration import update_calibrations
 from failoverd.core.diagnosis.commit_wait import track_commit_wait
 from failoverd.core.diagnosis.memory import Memory

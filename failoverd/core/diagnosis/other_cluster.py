@@ -1,7 +1,5 @@
 """Detect that a node runs a different PostgreSQL cluster, as when its volume is not mounted."""
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import HostFacts, NodeReport, Outcome, ServerFacts
 from failoverd.core.facts.values import SystemIdentifier

@@ -4,8 +4,6 @@ failoverd only samples the primary, so an outage begins between the last probe t
 first that failed. Both times are kept. They are only reported, and affect no decision.
 """
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.diagnosis import (
     FINE,
     GONE,

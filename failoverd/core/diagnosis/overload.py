@@ -6,8 +6,6 @@ The primary may then be silent for far longer than the threshold, since each of 
 for its turn. One that hangs without such a history, or whose host is lost, gets no extra time.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import UNANSWERED, ClusterView, Look, NodeReport, Outcome

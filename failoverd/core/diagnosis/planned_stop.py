@@ -1,7 +1,5 @@
 """Remember that the primary was shut down on purpose, and what its files hold (rule 39)."""
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ControlState, NodeReport
 from failoverd.core.facts.unreplicated import UNREAD, Inventory

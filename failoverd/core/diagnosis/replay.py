@@ -1,7 +1,5 @@
 """Track how fast each standby replays WAL, and how much it has left to replay."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from failoverd.core.diagnosis.memory import Replay

@@ -10,8 +10,6 @@ But a primary sends only WAL that it has flushed, so a standby that is ahead of 
 unless an unbroken monitoring session proves that the standby got that WAL elsewhere.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 

@@ -15,8 +15,6 @@ ahead, but its loss is reported as not verified. That is no sign of a restore, s
 only the evidence that is missing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from failoverd.core.diagnosis.memory import Memory, Session

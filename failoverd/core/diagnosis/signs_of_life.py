@@ -9,8 +9,6 @@ no failover. Before the primary is declared unreachable, every daemon that monit
 unless that daemon's lease has expired.
 """
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.calibration import calibrated_host
 from failoverd.core.diagnosis.memory import Doubt, Memory
 from failoverd.core.diagnosis.overload import update_overload

@@ -8,8 +8,6 @@ Only the status and the verdict know the whole `Lag`: `check` knows `is_silent`,
 decided without any. The responder (setup/health/health_responder.sh) has its own rules.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

@@ -9,8 +9,6 @@ that it was heading for as the parent, even if its WAL ends before that one begi
 therefore not always in order. Source: src/backend/access/transam/xlog.c (writeTimeLineHistory).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 

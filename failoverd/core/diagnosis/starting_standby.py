@@ -4,8 +4,6 @@ Such a standby cannot be queried, and its log may be in any language. Only the n
 therefore recognized in an error. The result is advice, and never starts a copy.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

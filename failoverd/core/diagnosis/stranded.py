@@ -4,8 +4,6 @@ Such a standby is called stranded. PostgreSQL refuses an invalidated slot even i
 exists. Source: PostgreSQL documentation, "pg_replication_slots".
 """
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.standby_condition import Condition, abnormal_conditions
 from failoverd.core.facts.cluster import ClusterView, ServerFacts
 from failoverd.core.facts.reserved_names import FROZEN_SLOT

@@ -1,7 +1,5 @@
 """Tell from which node, and on which timeline, a standby receives WAL."""
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import NodeReport, Receiver, ServerFacts
 from failoverd.core.facts.values import NodeName

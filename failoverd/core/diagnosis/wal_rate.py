@@ -4,8 +4,6 @@ The peak rate causes a journal write only when it crosses a power of two, becaus
 would otherwise cause several records a minute.
 """
 
-from __future__ import annotations
-
 import math
 
 from failoverd.core.diagnosis.memory import Memory

@@ -1,7 +1,5 @@
 """Match the entries of `accept_differences`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 

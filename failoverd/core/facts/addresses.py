@@ -1,7 +1,5 @@
 """Compare network addresses, which different programs print in different forms."""
 
-from __future__ import annotations
-
 import functools
 import ipaddress
 from dataclasses import dataclass

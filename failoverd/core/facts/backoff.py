@@ -1,7 +1,5 @@
 """Compute the delay before the next attempt at something that keeps failing."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from failoverd.core.facts.values import Instant, Now, in_seconds

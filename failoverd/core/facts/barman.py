@@ -5,8 +5,6 @@ writes the option itself during a restore. A standby asks the archive as soon as
 and replaces its own copy with the answer. Source: KeepFileRestoredFromArchive in xlogarchive.c.
 """
 
-from __future__ import annotations
-
 PARTIAL = "((barman-wal-restore|get-wal)[^;|&]*) (-[zj]*P[zj]*|--part[a-z]*)(?![A-Za-z-])"
 """Matches the option, in Python and in PostgreSQL. Group 1 precedes it."""
 

@@ -1,7 +1,5 @@
 """The command with which an operator allows asynchronous commits without failoverd's help."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.cluster import ClusterView, ServerFacts
 
 _LOGIN_TRIGGERS_VERSION = 170000

@@ -4,8 +4,6 @@ This module makes no decisions. A failed probe is a fact too: its `Outcome` reco
 because a refused port, a lost connection and a timeout are different evidence.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """What a server shows of the applications' commits, and how long a test commit may take."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from failoverd.core.facts.values import Instant

@@ -28,8 +28,6 @@ All timestamps here use a clock that keeps running during suspend (CLOCK_BOOTTIM
 kept only in memory (daemon/dead_man_renewal.py).
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Mapping

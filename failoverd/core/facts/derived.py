@@ -1,7 +1,5 @@
 """What failoverd derives on a database host, and must keep current (derived.sh)."""
 
-from __future__ import annotations
-
 import enum
 
 

@@ -5,8 +5,6 @@ oldest first, each with the position where it ended. The last entry is the serve
 timeline. Source: PostgreSQL, "Timelines"; src/backend/access/transam/timeline.c.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

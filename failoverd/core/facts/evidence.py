@@ -1,7 +1,5 @@
 """What actions have established: a fence, a freeze or a loss, and the commands that show it."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass, field
 

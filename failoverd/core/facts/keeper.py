@@ -5,8 +5,6 @@ that name, unless a standby has it or none could use it. A keeper that has lost 
 new name, so the old name is missing from the election like any unreachable standby (rule 27).
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Describe the keeper's report in the same words for status, checks and notifications."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.keeper import KEEPER, KeeperReport, KeeperState
 from failoverd.text import listed
 

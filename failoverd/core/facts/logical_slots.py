@@ -11,8 +11,6 @@ A slot is thus kept if the promoted standby has a persistent and valid copy. Tha
 all of the old primary's WAL, unless the journal records that consumers waited for it.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Describe the size of a data loss in the same words for status, reports and notifications."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.evidence import WalLoss

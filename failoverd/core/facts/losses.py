@@ -1,7 +1,5 @@
 """The record of what a change of primary has lost, which lasts until `failoverd ack`."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The maintenance window of a standby."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from failoverd.core.facts.storage import stored

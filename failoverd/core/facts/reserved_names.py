@@ -1,7 +1,5 @@
 """The names of slots, connections and roles that have a meaning to failoverd."""
 
-from __future__ import annotations
-
 import re
 
 COPY_CLIENTS = frozenset(

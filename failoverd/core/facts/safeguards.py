@@ -1,7 +1,5 @@
 """The parts of a host's safeguards that can go missing after `failoverd setup` (rule 30)."""
 
-from __future__ import annotations
-
 import enum
 
 

@@ -7,8 +7,6 @@ wherever the field is nested in the cluster state. A test rejects a monotonic ti
 `on_restart` and `timer`, and a wall time without `shifts`, unless a field around it has the mark.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools

@@ -6,8 +6,6 @@ never sends it again. By default that commit waits for no receiver. With the sub
 Source: send_feedback in src/backend/replication/logical/worker.c.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -6,8 +6,6 @@ acknowledged earlier. Source: PostgreSQL documentation, "Multiple Synchronous St
 "pg_stat_replication".
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from dataclasses import dataclass, replace

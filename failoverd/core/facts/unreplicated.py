@@ -19,8 +19,6 @@ subscription has confirmed to its publisher. Those are SLOT_AT_RISK and SUBSCRIP
 whose files are damaged lacks TABLE_DATA.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace

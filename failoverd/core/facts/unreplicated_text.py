@@ -1,7 +1,5 @@
 """Describe the data that physical replication does not carry, and how to repair each kind."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

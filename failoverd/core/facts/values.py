@@ -4,8 +4,6 @@ An `Instant` is a reading of the daemon's monotonic clock, and is meaningless on
 after a reboot.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NewType
 

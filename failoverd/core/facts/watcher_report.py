@@ -1,7 +1,5 @@
 """Read what the primary's watcher shows in its SQL session (watcher_session.sh)."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

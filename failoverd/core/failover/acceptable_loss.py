@@ -1,7 +1,5 @@
 """Judge whether the data that a promotion would lose is within the limits."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

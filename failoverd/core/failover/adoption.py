@@ -6,8 +6,6 @@ copied to it any more, so it must have every acknowledged commit already. Otherw
 undone, and an operator chooses between the two histories.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import SEEN_DEAD, Diagnosis, describe

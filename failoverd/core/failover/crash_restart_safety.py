@@ -7,8 +7,6 @@ A server that was stopped deliberately stays down. A shutdown by systemd after a
 is not deliberate.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 

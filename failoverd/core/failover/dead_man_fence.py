@@ -1,7 +1,5 @@
 """Decide what a failover must do when the dead-man switch is its fence (rule 21)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.calibration import same_start

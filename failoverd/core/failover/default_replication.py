@@ -5,8 +5,6 @@ journal records, so neither an upgrade of failoverd nor a missing line changes i
 operator has set ends the management, and only the configuration file can start it again.
 """
 
-from __future__ import annotations
-
 from failoverd.core.facts.cluster import ClusterView
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.facts.sync_guarantee import parse_setting

@@ -4,8 +4,6 @@ failoverd never stops the other cluster's server (rule 2), and cannot tell wheth
 is alive elsewhere. Only an operator's `confirm-fenced` lets a standby take over.
 """
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
 from failoverd.core.diagnosis.streaming import streams_directly
 from failoverd.core.policy import Policy

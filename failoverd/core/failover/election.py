@@ -8,8 +8,6 @@ has departed from it is a last resort, which needs an operator's command (rule 2
 wrong results needs a command that names it (rule 38).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 

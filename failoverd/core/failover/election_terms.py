@@ -1,7 +1,5 @@
 """The terms under which an election is held."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -6,8 +6,6 @@ the promotion resumes it. Source: PostgreSQL documentation, "Administrator's Ove
 Standby).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from failoverd.core.diagnosis.memory import Memory

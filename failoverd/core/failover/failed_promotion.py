@@ -4,8 +4,6 @@ The request cannot be canceled and may still take effect a minute later. The can
 stopped, and proved stopped, before another standby is promoted or the old primary is restarted.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.evidence import Evidence

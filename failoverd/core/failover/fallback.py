@@ -5,8 +5,6 @@ It is journaled before either happens. The election does not read that record. I
 guarantee void or the keeper's WAL broken, and so needs the old primary's WAL or a command.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import SEEN_DEAD, has_write_failed

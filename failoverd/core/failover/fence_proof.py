@@ -5,8 +5,6 @@ failover (identified by its epoch) and 30 s. It becomes invalid as soon as the o
 accepting writes. If another daemon has completed a failover, the incident is over.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import FINE, GONE, SEEN_DEAD, Diagnosis, describe, diagnose

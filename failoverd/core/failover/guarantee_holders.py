@@ -1,7 +1,5 @@
 """Find the standbys that are known to hold every acknowledged synchronous commit."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

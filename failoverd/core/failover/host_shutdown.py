@@ -6,8 +6,6 @@ ordinary switchover, whose fence is the proof. A host that is not the primary's 
 until it is back.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.maintenance import (

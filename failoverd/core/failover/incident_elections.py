@@ -1,7 +1,5 @@
 """Hold an incident's elections: a trial before the fence, and the final one after it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ The keeper is a receiver that cannot be promoted, and its WAL is only appended t
 Its name does not show a restore of its host, which rule 23 covers.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.standby_history import end_of_ancestor

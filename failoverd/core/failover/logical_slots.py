@@ -12,8 +12,6 @@ Before the promotion, one attempt is made to drop each copy that could miss a ch
 consumer wait.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.evidence import FenceProof, ProofKind, WalLoss

@@ -9,8 +9,6 @@ If the end of the old primary's WAL cannot be read, there are three figures:
   The suggested size therefore stays the same, and valid, however long the operator takes.
 """
 
-from __future__ import annotations
-
 import statistics
 from dataclasses import replace
 from typing import Protocol

@@ -9,8 +9,6 @@ warning about it. The loss is judged up to three times:
 3. Before the promotion, by the files of the fenced primary and by the copies of its slots.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ A host that is powered off cannot serve again and its WAL cannot be copied. So i
 only if a standby could then be promoted (rule 22).
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.evidence import Evidence

@@ -1,7 +1,5 @@
 """Start a failover, or block it if one of its preconditions is not met."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import (

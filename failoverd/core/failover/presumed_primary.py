@@ -4,8 +4,6 @@ The disks and the standbys' settings show it. The answer only gives an operator'
 to act on: that primary was never seen healthy, so it is not replaced automatically (rule 15).
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import diagnose

@@ -1,7 +1,5 @@
 """Preview a failover: what would happen if the primary failed now, and what would prevent it."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator
 from dataclasses import dataclass

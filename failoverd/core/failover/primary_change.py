@@ -3,8 +3,6 @@
 The new primary was promoted by this daemon, promoted by someone else, or adopted.
 """
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.consumer_slots import (
     FOR_REJOIN,
     consumer_slots,

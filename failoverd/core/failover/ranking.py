@@ -9,8 +9,6 @@ extra WAL is salvaged. So is that of a standby in another site, which therefore 
 cannot be copied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -5,8 +5,6 @@ succeeds. Targets can be closed while a primary that may still respond is being 
 reopened if it turns out to be alive or cannot be fenced.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import FINE

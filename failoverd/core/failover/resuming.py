@@ -3,8 +3,6 @@
 Messages that suggest `failoverd resume` use this to warn the operator.
 """
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, FailsOver, governing_setting
 from failoverd.core.policy import Choice, Mode, Policy
 from failoverd.core.state.machine import Machine, mode_of

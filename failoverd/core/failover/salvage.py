@@ -6,8 +6,6 @@ the end of the old primary's WAL was read, and estimated otherwise. An estimate 
 a measurement if the old disk still has that WAL.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.standby_history import position_on_history

@@ -1,7 +1,5 @@
 """Work out what a promotion does to logical slots (rule 28) and other unreplicated objects."""
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import Slot
 from failoverd.core.facts.evidence import ProofKind

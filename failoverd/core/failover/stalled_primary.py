@@ -1,7 +1,5 @@
 """Decide how a primary that cannot commit is replaced, although it still responds (rule 36)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.commit_stall import has_fit_standby, unfit_standbys

@@ -4,8 +4,6 @@ For example, entering `Fencing` records the incident, and entering `Promoting` r
 candidate may have been asked to promote. Both are therefore journaled before the action starts.
 """
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.restores import has_rebooted, may_disk_lack_commits, rebooted_text
 from failoverd.core.facts.evidence import ProofKind, WalLoss
 from failoverd.core.facts.logical_slots import SlotCopy

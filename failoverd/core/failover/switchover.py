@@ -5,8 +5,6 @@ paused where the redirect target supports it, and the primary is shut down clean
 before the promotion can be undone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

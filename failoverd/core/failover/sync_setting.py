@@ -10,8 +10,6 @@ therefore stay named. So does the keeper while its WAL can be read, as it then b
 again while too few others keep up.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 

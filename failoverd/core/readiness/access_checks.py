@@ -1,7 +1,5 @@
 """Checks that failoverd can reach each node and act on it: SQL, SSH and sudo."""
 
-from __future__ import annotations
-
 import re
 
 from failoverd.core.diagnosis.other_cluster import other_cluster_at

@@ -1,7 +1,5 @@
 """Checks of what backup tools need from a standby, and of what they leave in its settings."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

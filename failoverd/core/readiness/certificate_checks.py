@@ -1,7 +1,5 @@
 """Checks that certificates are valid and do not expire soon."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness import decisions
 from failoverd.core.readiness.concerns import Concern

@@ -3,8 +3,6 @@
 A failure on one standby is only a warning if another standby has no failures and could take over.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Checks that applications reach the primary now, and could reach any node that replaces it."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from failoverd.core.facts.values import NodeName, TargetName

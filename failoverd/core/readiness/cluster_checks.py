@@ -1,7 +1,5 @@
 """Cluster-wide checks: the primary, fencing, redirect targets and the daemon itself."""
 
-from __future__ import annotations
-
 import re
 
 from failoverd.core.diagnosis.commit_stall import is_out_of_transaction_ids

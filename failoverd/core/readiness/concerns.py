@@ -7,8 +7,6 @@ a dropped connection, a failover, and the growth of the data.
 A concern is a constant of any module in this package, from where docs/readiness.md collects it.
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Decide for each kind of warning whether it degrades the verdict. `concerns` has the rule."""
 
-from __future__ import annotations
-
 from failoverd.core.readiness.concerns import caution, hazard, polled
 
 # Hosts.

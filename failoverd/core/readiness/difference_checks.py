@@ -3,8 +3,6 @@
 Only missing data and another collation keep a standby from being elected (failover/eligibility.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial

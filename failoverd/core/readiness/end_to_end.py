@@ -4,8 +4,6 @@ These results are only reported. The state machine never sees them, so they can 
 trigger a failover.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Build the commands that fix a failed check, ready to paste."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Checks of each database host: its programs, disks, files, units and clock."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

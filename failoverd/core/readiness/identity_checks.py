@@ -1,7 +1,5 @@
 """Checks that a node's SQL address and SSH login lead to the same, expected server."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness import decisions
 from failoverd.core.readiness.fixes import here

@@ -1,7 +1,5 @@
 """Check that the keeper streams, and could do so from any node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

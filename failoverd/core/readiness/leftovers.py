@@ -5,8 +5,6 @@ asynchronous nor take away an address that applications use. A reload that would
 refused instead, and after a restart the check `removed_settings` reports it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """A setting of the configuration file whose effect lasts after the setting is removed."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace

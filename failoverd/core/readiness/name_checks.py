@@ -1,7 +1,5 @@
 """Check that the nodes' host names resolve on failoverd's host."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.addresses import is_name
 from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness import decisions

@@ -1,7 +1,5 @@
 """Check that no other program restarts a server or keeps clients from finding it."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness.concerns import caution, hazard
 from failoverd.core.readiness.end_to_end import RedirectProblem

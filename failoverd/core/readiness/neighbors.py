@@ -1,7 +1,5 @@
 """Describe the other programs on a database host that can restart it or cut it off."""
 
-from __future__ import annotations
-
 import enum
 import re
 from dataclasses import dataclass

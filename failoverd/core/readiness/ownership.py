@@ -4,8 +4,6 @@ A check sees one missing piece, but whatever removed it has usually removed othe
 setup` restores them all, or prints all the lines that a template lacks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from failoverd.core.facts.cluster import Outcome

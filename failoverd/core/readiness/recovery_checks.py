@@ -1,7 +1,5 @@
 """Readiness checks for recovery without an operator: the start gate, logind and fence agents."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.acceptance import is_accepted
 from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness import decisions

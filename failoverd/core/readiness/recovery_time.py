@@ -5,8 +5,6 @@ probe timeout. The amount of WAL to copy from the old primary and replay is unbo
 current amount is used.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Iterator, Mapping

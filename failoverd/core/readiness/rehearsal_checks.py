@@ -3,8 +3,6 @@
 In a rehearsal, a node's host tests steps of a failover, such as logins, without changing anything.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from failoverd.core.facts.sync_guarantee import parse_setting

@@ -1,7 +1,5 @@
 """Define the results of rehearsals, in which a host tests failover steps but changes nothing."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass

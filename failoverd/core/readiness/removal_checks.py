@@ -1,7 +1,5 @@
 """Check what the settings that were removed from the configuration have left behind."""
 
-from __future__ import annotations
-
 from failoverd.core.readiness.concerns import caution, hazard
 from failoverd.core.readiness.fixes import Fix, here
 from failoverd.core.readiness.leftovers import UNUSED, Leftover, delete_records, leftover_of

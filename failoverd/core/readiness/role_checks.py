@@ -1,7 +1,5 @@
 """Check each node as it would be in the other role, and after a reboot."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

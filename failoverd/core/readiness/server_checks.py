@@ -1,7 +1,5 @@
 """Checks of each server's settings and of the monitoring role's privileges."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """Check the defaults of roles and databases, which failoverd's own sessions do not feel."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from failoverd.core.facts.acceptance import is_accepted

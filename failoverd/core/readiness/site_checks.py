@@ -1,7 +1,5 @@
 """Report what the loss of each site would mean."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.readiness import decisions

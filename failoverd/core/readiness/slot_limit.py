@@ -1,7 +1,5 @@
 """Check that `max_slot_wal_keep_size` ends a slot before that slot fills the disk."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.values import NodeName
 from failoverd.core.readiness.concerns import hazard
 from failoverd.core.readiness.fixes import alter_system

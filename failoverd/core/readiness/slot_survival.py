@@ -1,7 +1,5 @@
 """Say what each logical slot would survive and how to improve that, for `status` and `check`."""
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Checks of each standby: whether it could be promoted, and could follow a new primary."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.consumer_slots import consumer_slots, slots_to_inherit

@@ -1,7 +1,5 @@
 """List the steps of the readiness probes that can time out, and what depends on each."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

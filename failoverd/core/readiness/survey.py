@@ -4,8 +4,6 @@ Data that could not be collected is missing, and the result of its probe (`Look`
 Missing data never counts as a pass.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -5,8 +5,6 @@ changes. No check that depends on the step passes, and each states the age of th
 cluster's verdict changes only if a vital step has no recent result.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.readiness.end_to_end import RedirectProblem

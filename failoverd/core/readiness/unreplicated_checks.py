@@ -1,7 +1,5 @@
 """Check for data on the primary that physical replication does not carry."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.core.facts.logical_slots import fate_of, logical, obstacle_to

@@ -1,7 +1,5 @@
 """Predict how failoverd would respond if the primary crashed, or if its host were lost."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass, replace
 

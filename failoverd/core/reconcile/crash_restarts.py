@@ -5,8 +5,6 @@ being restarted, no automatic failover begins. failover/crash_restart_safety.py 
 restarts are safe.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ dead_man_conditions.py says when the switch is wanted. It is also disarmed when 
 shuts down, unless dead_man_lease.py leaves it to a successor.
 """
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.core.facts.backoff import Backoff
 from failoverd.core.facts.cluster import GateState

@@ -5,8 +5,6 @@ stops itself only does harm. It is disarmed before the daemon stops or starts th
 during a pause.
 """
 
-from __future__ import annotations
-
 import math
 
 from failoverd.core.diagnosis.diagnosis import GONE

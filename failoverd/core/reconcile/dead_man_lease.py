@@ -3,8 +3,6 @@
 Renewals are not steps of the state machine, and are not journaled.
 """
 
-from __future__ import annotations
-
 from failoverd.core.facts.dead_man import Arming
 from failoverd.core.facts.values import Instant, Now
 from failoverd.core.failover.preview import blocking_rules

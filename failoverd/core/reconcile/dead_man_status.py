@@ -1,7 +1,5 @@
 """Explain why the dead-man switch is not armed, or could not fence the primary."""
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.dead_man import Phase

@@ -10,8 +10,6 @@ such a node is back, or the failover is a minute old. Source: SyncRepReleaseWait
 src/backend/replication/syncrep.c.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

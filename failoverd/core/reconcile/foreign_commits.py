@@ -5,8 +5,6 @@ promoted or restarted meanwhile (rule 37). Any such node may also hold acknowled
 primary lacks, so it rejoins only on a command, or if its WAL shows that it has none (rule 24).
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.memory import writable_servers

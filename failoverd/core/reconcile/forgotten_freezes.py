@@ -5,8 +5,6 @@ from an image taken during one. The standby's host keeps the original settings. 
 if another daemon froze it, or if it was asked to promote (host_program/replication/freeze.sh).
 """
 
-from __future__ import annotations
-
 from failoverd.core.failover.crash_restart_safety import unseen_nodes
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state.epochs import with_epoch

@@ -5,8 +5,6 @@ keeper are then detached. Only a command ends that (commands/restore.py): a fail
 returns to the hold.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

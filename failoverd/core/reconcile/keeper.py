@@ -4,8 +4,6 @@ The order is derived from the cluster state, like an effect, so it is journaled 
 gets it. Detaching the keeper is not a fence. It only fixes the keeper's position for the election.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.impostors import senders_named

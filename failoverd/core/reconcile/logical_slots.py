@@ -11,8 +11,6 @@ standby, and the feedback of a standby that is never promoted would hold back VA
 With `logical_slots: report`, the setting is only observed. Without logical slots, nothing runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

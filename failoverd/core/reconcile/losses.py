@@ -1,7 +1,5 @@
 """Record what each change of primary has lost, and correct that as more becomes known (rule 39)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.evidence import WalLoss

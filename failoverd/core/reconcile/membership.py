@@ -5,8 +5,6 @@ before it can be promoted. The record that a node was fenced or replaced is kept
 host may come back with its old data (rule 9).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -10,8 +10,6 @@ Every node comes back by the same ladder: follow, rewind, copy. A running standb
 `REJOINING` (rejoins.py), and returns to being left out after each failure, with a longer wait.
 """
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.standby_history import end_of_ancestor
 from failoverd.core.diagnosis.streaming import streams_directly, streams_on
 from failoverd.core.facts.cluster import ControlState, Guard, NodeReport

@@ -1,7 +1,5 @@
 """Remember the slots that a new primary still needs, and the standbys' own slot names."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.consumer_slots import still_owed

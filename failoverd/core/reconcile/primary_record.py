@@ -7,8 +7,6 @@ written only where a start gate or a dead-man switch uses it.
 The peers' answers permit a start for 3 s.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Record how a rejoin or a rebuild proceeds, and decide what follows when it fails."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.commands.rebuild import with_result

@@ -1,7 +1,5 @@
 """Track whether each standby and the keeper keep up with the primary's WAL."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

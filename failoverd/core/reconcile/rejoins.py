@@ -5,8 +5,6 @@ else. A node that cannot rejoin stays fenced, and its job records why. rebuilds.
 result of each attempt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -6,8 +6,6 @@ began: it has diverged. Source: PostgreSQL documentation, "pg_stat_wal_receiver"
 src/backend/replication/walreceiver.c.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.memory import Memory

@@ -16,8 +16,6 @@ answered, or has become unreachable. Every step has a timeout, and the first fai
 exceptions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

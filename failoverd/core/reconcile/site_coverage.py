@@ -1,7 +1,5 @@
 """Predict what the loss of each site would mean."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from failoverd.core.commands.confirm_fenced import responding_in

@@ -6,8 +6,6 @@ merely because its timeline number is lower. The stale node's divergent WAL is m
 mode, since reading it changes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 

@@ -12,8 +12,6 @@ A gate counts only while its parts are seen in place (rule 30). If one goes miss
 forgotten, because a node without a gate may be replaced without one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 

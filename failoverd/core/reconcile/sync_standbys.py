@@ -10,8 +10,6 @@ of them back. A pause does that once, and then leaves the setting to the operato
 stops also falls back if commits need the keeper, because its host may be shutting down.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.streaming import streams_on

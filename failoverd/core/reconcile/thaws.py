@@ -1,7 +1,5 @@
 """Decide which detached standbys get their saved settings back."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.core.facts.evidence import SavedSettings

@@ -7,8 +7,6 @@ slots from it. It is advanced only in large steps, because each costs a call and
 Without consumers, nothing here runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 The steps to take are in way_out.py and way_back.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.core.diagnosis.commit_stall import has_fit_standby

@@ -4,8 +4,6 @@ failoverd never promotes in that state. A standby cluster whose primary is elsew
 reach looks the same on every host, and so does a restore that waits for more WAL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

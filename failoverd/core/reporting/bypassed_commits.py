@@ -4,8 +4,6 @@ With `synchronous_commit = off`, a commit is acknowledged before it is on the pr
 a crash, having all of that disk's WAL therefore does not prove that no commit is lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

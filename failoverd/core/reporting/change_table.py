@@ -1,7 +1,5 @@
 """How the table of changes is applied to a step. Its rows are in changes.py."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace

@@ -11,8 +11,6 @@ INTEGRITY or SLOTS sends that kind's notification.
 The table is not consulted for a poll that changes nothing durable (durable_change.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

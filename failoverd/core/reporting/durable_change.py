@@ -1,7 +1,5 @@
 """Decide whether a step has changed anything that the journal must store, and name it."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Mapping
 from dataclasses import fields

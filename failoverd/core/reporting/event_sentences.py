@@ -1,7 +1,5 @@
 """Describe an event: an operator's command, or the result of an action."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.evidence import ProofKind
 from failoverd.core.reporting.message import Message
 from failoverd.core.reporting.rolling_restart import restart_command_text

@@ -4,8 +4,6 @@ The explanation is computed from the facts recorded with the decision, so it is 
 later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Name the reasons for which a step begins a fallback, or takes more protection away during one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.core.policy import Policy

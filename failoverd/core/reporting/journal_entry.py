@@ -1,7 +1,5 @@
 """The journal entry: the stored record of one step, which is the processing of one event."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """List the legal transitions of the state machine, so that each has a metric from the start."""
 
-from __future__ import annotations
-
 import typing
 from collections.abc import Iterator
 

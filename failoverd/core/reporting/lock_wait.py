@@ -1,7 +1,5 @@
 """Name the lock for which the primary's logins wait, in the status and in the journal."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.cluster import LockSession, LockWait
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Suspect

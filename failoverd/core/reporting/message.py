@@ -1,7 +1,5 @@
 """A message whose parts stay apart until it is printed, like those of a PostgreSQL error."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 ADVICE_SEPARATOR = " To do: "

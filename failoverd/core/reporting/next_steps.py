@@ -1,7 +1,5 @@
 """The steps that bring the writes back, as data that the status, page and notifications render."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Describe the probe results that a journal entry keeps as evidence."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from failoverd.core.facts.cluster import (

@@ -1,7 +1,5 @@
 """Determine whether commits hang because the primary lacks synchronous standbys."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.cluster import Outcome, Sender, ServerFacts
 from failoverd.core.facts.keeper import KEEPER, is_keeper
 from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting

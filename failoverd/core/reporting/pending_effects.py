@@ -3,8 +3,6 @@
 A command has succeeded, and is notified, once its list is empty after a later probe of the primary.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.core.commands.stopping_standby import why_still_needed

@@ -1,7 +1,5 @@
 """Work out the steps for a failed primary whose host is up, so that it can be repaired too."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.calibration import calibrated_host

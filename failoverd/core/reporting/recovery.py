@@ -1,7 +1,5 @@
 """Facts about restarts and replaced primaries, for the journal, the status and the metrics."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

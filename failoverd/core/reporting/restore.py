@@ -1,7 +1,5 @@
 """Describe a hold, a restored primary, and the operator's choice between two histories."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.core.commands.restore import (

@@ -1,7 +1,5 @@
 """Work out the steps that settle another node which is a primary, or may be about to become one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import GONE

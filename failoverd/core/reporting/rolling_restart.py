@@ -1,7 +1,5 @@
 """Describe a rolling restart for the log, `failoverd status` and `failoverd restart`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from failoverd.core.facts.values import NodeName

@@ -4,8 +4,6 @@ The sentences are written for an operator who has just been paged: each one name
 where there is one, the next step.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import (

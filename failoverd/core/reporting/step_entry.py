@@ -1,7 +1,5 @@
 """Fill in the journal entry of a step from the cluster state before and after it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Find the incident that a step belongs to, and what the step adds to it, such as its outcome."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis

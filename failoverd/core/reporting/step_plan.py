@@ -4,8 +4,6 @@ A command is tried on that expected state with the daemon's own rules, so the ad
 a command that the daemon would refuse.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from failoverd.core.commands.command_line import as_command

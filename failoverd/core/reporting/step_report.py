@@ -8,8 +8,6 @@ A new row in changes.py does not add a notification. To send one, give the repor
 map that to a `NoticeKind` in `_kind` of daemon/notifications/notices.py.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Work out the steps that make a surviving node fit to take over, from what it shows now."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.other_cluster import other_cluster_at

@@ -1,7 +1,5 @@
 """Work out what the keeper holds and needs, why commits wait, and what would release them."""
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.restores import shrunken_wal
 from failoverd.core.facts.clear_setting import clear_setting_command, last_facts
 from failoverd.core.facts.cluster import ServerFacts

@@ -1,7 +1,5 @@
 """Work out the steps by which a standby replaces the primary, and what they can lose."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

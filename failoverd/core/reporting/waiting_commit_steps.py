@@ -1,7 +1,5 @@
 """Work out the step that releases commits which wait, or will wait, for a missing receiver."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.clear_setting import clear_setting_psql, last_facts
 from failoverd.core.facts.keeper import KEEPER, KeeperState
 from failoverd.core.facts.sync_guarantee import parse_setting

@@ -4,8 +4,6 @@ As in way_out.py, each command is tried with the daemon's own rules before it is
 needs a login to a host is left to `failoverd setup`, which works in any of these states.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from failoverd.core.commands.command_line import as_command

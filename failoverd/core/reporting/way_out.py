@@ -9,8 +9,6 @@ The plan follows from what the servers show now, whatever the state of the failo
 5. If no surviving node could serve, name the host or disk that must come back.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 

@@ -5,8 +5,6 @@ unless a rule applies. health_responder.sh implements the rules that a database 
 alone. Source: Patroni documentation, "Patroni REST API".
 """
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 from collections.abc import Callable, Sequence

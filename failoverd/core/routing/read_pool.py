@@ -5,8 +5,6 @@ has a known lag within the limit. The pool is not journaled: it follows from the
 state, and a daemon that restarts or takes over reads the current members from the load balancer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 

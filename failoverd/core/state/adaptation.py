@@ -1,7 +1,5 @@
 """Adapt the cluster state to the passing of time, a clock change and a new configuration."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.storage import MarkedFields, map_items
 from failoverd.core.facts.values import Now, WallTime
 from failoverd.core.policy import Policy

@@ -1,7 +1,5 @@
 """Rebuild the cluster state after a daemon restart or a change of leader."""
 
-from __future__ import annotations
-
 from dataclasses import fields, replace
 
 from failoverd.core.diagnosis.diagnosis import SEEN_DEAD, Diagnosis

@@ -4,8 +4,6 @@ A new effect needs a row here, a recorder in effect_results.py, a function in ef
 a rehearsal. A test fails until it has all four.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ value from results.py. Every effect checks the current state before it acts, so 
 after a crash.
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Choose the epoch that this daemon's actions carry outside a failover (rule 6)."""
 
-from __future__ import annotations
-
 from failoverd.core.state.machine import Machine
 from failoverd.fast_replace import replace
 

@@ -1,7 +1,5 @@
 """The inputs of the state machine: observations, deadlines, replies and operator commands."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass, field

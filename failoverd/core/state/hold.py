@@ -1,7 +1,5 @@
 """The record of a hold: a pause in which an operator restores or upgrades the primary."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

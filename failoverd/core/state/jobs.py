@@ -5,8 +5,6 @@ name or a command) has pending work until it is known to point at the primary. T
 failover, after the target was down or changed externally, and after it was closed during a fence.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ It is journaled before any action runs, and a restarted daemon resumes from it (
 A field that does not survive a restart says so in its declaration (facts/storage.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 

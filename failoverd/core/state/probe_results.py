@@ -1,7 +1,5 @@
 """Record the results of a round of probes in the cluster state, and diagnose the primary."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from failoverd.core.diagnosis.commit_stall import track_commit_stall

@@ -1,7 +1,5 @@
 """The values that describe a full copy of a node: its request, its progress and its result."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from failoverd.core.facts.storage import stored

@@ -1,7 +1,5 @@
 """The parts of the cluster state that track restarts, start gates and unfinished power-offs."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The results that actions on servers, hosts and proxies return to the state machine."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The record of a rolling restart (`failoverd restart`), which is journaled at every step."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ promotion without that evidence cannot be expressed. Deadlines use this process'
 and are reset by a restart.
 """
 
-from __future__ import annotations
-
 import enum
 import typing
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Connects to the leadership that the daemon section configures, to take part or only to read."""
 
-from __future__ import annotations
-
 import socket
 
 from failoverd.config.daemon_section import Daemon

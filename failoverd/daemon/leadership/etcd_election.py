@@ -5,8 +5,6 @@ journal write. It fails for a daemon that has lost the lease, and it shows the n
 last one stopped. Daemons never compare clocks, and no daemon acts without a reply from etcd.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

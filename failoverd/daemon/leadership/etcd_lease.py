@@ -1,7 +1,5 @@
 """Holds this daemon's etcd lease, which all of its clusters share, and renews it every second."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

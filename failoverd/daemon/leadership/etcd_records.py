@@ -4,8 +4,6 @@ A record may come from another version, so everything read is validated. This mo
 that both the etcd client and the simulator's store (tests/sim) can use it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """What a cluster's supervisor needs of leadership, and its form for a daemon that runs alone."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 

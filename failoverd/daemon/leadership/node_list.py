@@ -5,8 +5,6 @@ node that was removed. The leader therefore publishes its list in etcd. Another 
 if it has the same list, or if it had that list and its configuration was edited since.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ Of several that wait, the one with the lowest random name goes first, so they ne
 each other. A daemon that acts never stands down. This is no lease: epochs still guard the hosts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Callable, Collection, Mapping

@@ -3,8 +3,6 @@
 A rebuilt etcd restarts its revisions, and a term must never be used twice.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Each receiver has its own queue and task, so an unresponsive receiver does not delay the others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

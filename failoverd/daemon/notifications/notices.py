@@ -1,7 +1,5 @@
 """Decides which events are notified, and builds the JSON document of each notification."""
 
-from __future__ import annotations
-
 import enum
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence

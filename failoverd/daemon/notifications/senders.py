@@ -1,7 +1,5 @@
 """Sends one notification to a command or to a webhook, signed if the webhook has a secret."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import hmac

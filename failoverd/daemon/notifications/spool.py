@@ -1,7 +1,5 @@
 """Keeps each notification on disk until it is delivered, so that a restart loses none."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Finds the changes of a cluster's verdict that last, so that each is logged and notified once."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """A redirect target that runs the operator's program, passing input by stdin and environment."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """A DNS name with a low TTL as a redirect target. It is slow, as clients and resolvers cache it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Mapping
 from dataclasses import dataclass
 

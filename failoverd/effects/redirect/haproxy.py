@@ -5,8 +5,6 @@ in a state file; the next poll detects that. Source: HAProxy, "Management Guide"
 `show servers state`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ RESUME is attempted whatever fails in between. A paused database does not count 
 the redirect is retried until it is resumed. Source: PgBouncer, "Admin console".
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -5,8 +5,6 @@ The classes share no connection or lock with the code that redirects writes, so 
 never waits for them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import logging

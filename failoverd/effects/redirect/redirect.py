@@ -3,8 +3,6 @@
 A target can be pointed at the primary, or told to stop routing applications to the primary.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

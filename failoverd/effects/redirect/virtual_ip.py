@@ -5,8 +5,6 @@ first probes the network for the address (RFC 5227). If a host responds but cann
 address, the redirect fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Turn the readiness checks that fail into problems, unless they repeat a known one."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 

@@ -8,8 +8,6 @@ are shown in the order of the rows.
 `Kind.CHECK` with a subject of its own suits general advice, and already has an alert.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The problems of the cluster's state and of its primary, which can keep the writes down."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

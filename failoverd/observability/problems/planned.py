@@ -3,8 +3,6 @@
 Each row of further.py names one. All of that work has a timeout, so no problem stays pending.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

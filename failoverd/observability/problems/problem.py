@@ -1,7 +1,5 @@
 """One problem of the verdict: its kind, its level, and a sentence that fits the first line."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """What is wrong with each standby."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.core.diagnosis.standby_condition import (

@@ -1,7 +1,5 @@
 """Adds a node to the configuration file, or removes one, and keeps its comments and layout."""
 
-from __future__ import annotations
-
 import re
 import tempfile
 from collections.abc import Iterator, Mapping

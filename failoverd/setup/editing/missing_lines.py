@@ -1,7 +1,5 @@
 """Describes what to change in a template, as text and for `--json` (docs/automation.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Any

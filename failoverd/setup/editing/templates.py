@@ -8,8 +8,6 @@ The key `templated` decides. Each database host also gets a marker for a templat
 because the replacement of a lost monitor and `setup --undo` may run without the configuration.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace

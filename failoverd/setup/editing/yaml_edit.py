@@ -1,7 +1,5 @@
 """Adds and removes keys and list items in a YAML text, and keeps its comments and layout."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -4,8 +4,6 @@ These commands change a host only through a `ConfirmedPlan`, which remembers wha
 it is asked for any other change, it first shows that one too, and asks again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import click

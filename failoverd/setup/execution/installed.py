@@ -4,8 +4,6 @@ Each finding is expressed as the setup step that would have made it, so that the
 removes it. `setup --undo` removes all of them, and the replacement of a lost monitor some.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import time

@@ -1,7 +1,5 @@
 """Lists the changes that `setup`, `add`, `remove` and `setup --undo` are about to make."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import PurePosixPath

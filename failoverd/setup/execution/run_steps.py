@@ -1,7 +1,5 @@
 """Runs setup steps on the hosts, and records each step so that it can be undone."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 

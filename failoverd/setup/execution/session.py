@@ -1,7 +1,5 @@
 """Gives `failoverd add` and `remove` access to the configuration, the daemon and the hosts."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass

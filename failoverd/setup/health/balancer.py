@@ -1,7 +1,5 @@
 """Prepares a cluster for a load balancer that asks each host for its role (docs/migrate.md)."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Mapping, Sequence
 from pathlib import Path

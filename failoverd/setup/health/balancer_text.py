@@ -1,7 +1,5 @@
 """Says how to configure a load balancer for a cluster, and what to change in it later."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ Elsewhere, systemd starts it for each connection. It runs as its own system user
 PostgreSQL with its own role, which can only read statistics.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace

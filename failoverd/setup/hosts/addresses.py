@@ -4,8 +4,6 @@ Each host tries to log in to the other servers as a role that no pg_hba.conf rul
 server's refusal contains the client's address. Nothing is changed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import socket

@@ -1,7 +1,5 @@
 """Parses the results of host inspections and groups the servers into a cluster, without I/O."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -4,8 +4,6 @@ The files are parsed here because `pg_hba_file_rules` needs a running server, wh
 lacks. Source: PostgreSQL documentation, "The pg_hba.conf File".
 """
 
-from __future__ import annotations
-
 import ipaddress
 import posixpath
 import re

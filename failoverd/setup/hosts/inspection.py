@@ -1,7 +1,5 @@
 """Inspects a database host and the servers that run on it."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 

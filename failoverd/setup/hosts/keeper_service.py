@@ -3,8 +3,6 @@
 This uses setup's shell, because the operator may have access to the orders only through sudo.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from failoverd.keeper import standing_order

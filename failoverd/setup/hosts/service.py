@@ -1,7 +1,5 @@
 """Reports the daemon's own error if failoverd.service fails during setup."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import syslog

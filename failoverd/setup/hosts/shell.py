@@ -4,8 +4,6 @@ It uses the system's `ssh`, so that the operator's SSH configuration, agent and 
 Each host gets one shared connection, so a passphrase is entered only once.
 """
 
-from __future__ import annotations
-
 import contextlib
 import getpass
 import itertools

@@ -1,7 +1,5 @@
 """Decides what `failoverd setup` does about the nodes whose servers are down or were replaced."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Mapping, Sequence
 from itertools import takewhile

@@ -1,7 +1,5 @@
 """Decides which keys and passwords failoverd uses, and whose access is revoked."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Settles the choices on which a configuration rests, from options, hosts and the operator."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from failoverd.setup.editing.missing_lines import HBA

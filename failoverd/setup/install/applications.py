@@ -1,7 +1,5 @@
 """Asks how applications find the primary."""
 
-from __future__ import annotations
-
 import click
 
 QUESTION = """

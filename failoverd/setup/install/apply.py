@@ -1,7 +1,5 @@
 """Has the operator confirm the changes, makes them, and says what is left to do."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 import click

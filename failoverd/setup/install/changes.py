@@ -1,7 +1,5 @@
 """Works out which steps the hosts still need, and who runs them. Changes nothing."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

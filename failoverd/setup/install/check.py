@@ -1,7 +1,5 @@
 """Ends `failoverd setup` with the readiness checks."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """Asks all questions of `failoverd setup` in their order, before any change is planned."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Implements `failoverd setup`: inspect, ask, plan, confirm, apply and check."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field

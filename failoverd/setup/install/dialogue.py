@@ -1,7 +1,5 @@
 """Prints the messages of `failoverd setup`, and asks its yes-or-no questions."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Finds the cluster's servers, and the hosts on which a standby is to be added."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 

@@ -1,7 +1,5 @@
 """Drafts the configuration: the existing file, or a new one for the servers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Offers the keeper: measures what it would cost, checks the servers, and edits the YAML text."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import socket

@@ -3,8 +3,6 @@
 Source: repmgr.conf.sample; Patroni documentation, "YAML Configuration Settings".
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import re

@@ -1,7 +1,5 @@
 """Plans the last steps, which write the configuration and start the service on this host."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from failoverd.setup.editing.config_edit import load_text

@@ -1,7 +1,5 @@
 """Writes what `--no-auto-recovery`, `--auto-recovery` and `--no-start-gate` ask for."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any

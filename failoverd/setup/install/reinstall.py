@@ -4,8 +4,6 @@ Such a server may be unable to start until then: it needs the start gate's scrip
 needs its SSH key and sudo rule. Without any primary, the same steps update the survivors' scripts.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -6,8 +6,6 @@ All daemons of a cluster share the roles' passwords, and each has its own SSH ke
 rule. Passwords are therefore replaced only if this host lacks them and no daemon is at work.
 """
 
-from __future__ import annotations
-
 import shlex
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

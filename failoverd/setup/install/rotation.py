@@ -11,8 +11,6 @@ even if setup is interrupted between two of them:
 5. The old key is revoked, once the daemon has logged in with the new one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Holds what is known before `failoverd setup` has logged in to any database host."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

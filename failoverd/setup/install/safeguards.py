@@ -1,7 +1,5 @@
 """Decides whether the database hosts get the start gate and the health check responder."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 

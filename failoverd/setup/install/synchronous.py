@@ -6,8 +6,6 @@ prevents the default fails the setup. A value that Patroni maintains is not the 
 once Patroni is gone, nobody would drop a lost standby from it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Tries each login as it will be after the conversion, so that setup's marker breaks none."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

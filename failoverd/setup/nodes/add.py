@@ -4,8 +4,6 @@ This command prepares the host and the configuration, and the daemon then takes 
 Every step can be repeated, so running the command again finishes a run that was interrupted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Inspects the hosts for `failoverd add`, and names the new node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 

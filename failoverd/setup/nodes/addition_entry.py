@@ -1,7 +1,5 @@
 """Plans a new node's entry in the configuration file."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Plans the steps that give a new node the access and the safeguards of the others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from failoverd.config.encryption import requires_tls

@@ -1,7 +1,5 @@
 """Inspects the hosts for `failoverd remove`, and collects the facts about the leaving node."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Refuses a removal that could leave two primaries, or a standby without an upstream."""
 
-from __future__ import annotations
-
 from failoverd.observability.documents import NodeStatus, Status
 from failoverd.setup.execution.session import daemon_acts, refuse_unless_leading
 from failoverd.setup.hosts.shell import SetupError

@@ -1,7 +1,5 @@
 """Plans the steps that take a node out of the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.setup.hosts.findings import Found

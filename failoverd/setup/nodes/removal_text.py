@@ -1,7 +1,5 @@
 """Tells the operator what a removal will do, and what is left to do after it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.observability.consumer_warnings import lost_slot_warnings

@@ -5,8 +5,6 @@ server stopped. Facts that cannot be read from a stopped server, such as its slo
 disk first, so that running the command again finishes a run that was interrupted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import filterfalse
 

@@ -1,7 +1,5 @@
 """Reads failoverd's SSH key and passwords from their files, or generates them."""
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The order keeps every login working if setup is interrupted: the servers offer T
 standbys require it, and last the marker makes an upgraded daemon require it (config/encryption.py).
 """
 
-from __future__ import annotations
-
 import base64
 import datetime as dt
 import shlex

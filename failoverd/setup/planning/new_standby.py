@@ -1,7 +1,5 @@
 """Builds the setup steps that prepare an empty host to receive a base backup."""
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Derives a configuration and the setup steps from the inspected hosts, without I/O."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

@@ -1,7 +1,5 @@
 """Adopts the TLS verification of the existing replication into a new configuration, without I/O."""
 
-from __future__ import annotations
-
 import contextlib
 import posixpath
 import re

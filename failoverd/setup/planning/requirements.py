@@ -1,7 +1,5 @@
 """Checks that a new host has the packages, locales and space to run a copy of a server."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

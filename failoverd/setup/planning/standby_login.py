@@ -1,7 +1,5 @@
 """Plans the change of a node's primary_conninfo: its name, its password and its verification."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Mapping
 

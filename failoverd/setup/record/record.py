@@ -1,7 +1,5 @@
 """Stores what `setup`, `add` and `remove` have changed, so that it can be undone or finished."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterable, Mapping, Sequence

@@ -4,8 +4,6 @@ Earlier releases can read what is written here. They accept only strings as valu
 keys that they do not know.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -4,8 +4,6 @@ All configuration files in a directory share one setup.json, and several cluster
 node called pg1. A command for one cluster must never act on the other cluster's pg1.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Undoes one recorded change, for `failoverd setup --undo` and `failoverd remove`."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 from dataclasses import dataclass

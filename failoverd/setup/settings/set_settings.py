@@ -5,8 +5,6 @@ standard input and in files, and never reach the daemon. Each host writes the ch
 the decision. It undoes the change by itself unless every host has written it.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

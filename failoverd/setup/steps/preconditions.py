@@ -1,7 +1,5 @@
 """Checks that every pending setup step can succeed, before the first one changes anything."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from failoverd.setup.hosts.shell import SetupError, Shell, in_parallel

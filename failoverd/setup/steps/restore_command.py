@@ -1,7 +1,5 @@
 """Plans the removal of Barman's option --partial, with which a standby can lose commits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.core.facts.barman import CORRECTED_COMMAND

@@ -4,8 +4,6 @@ The keeper has no slot. If it is away together with a standby, only that standby
 primary from removing WAL that both lack. A slot also keeps a standby from counting twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from failoverd.config.models import Cluster

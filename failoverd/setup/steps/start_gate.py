@@ -5,8 +5,6 @@ primary without permission. The same script is the watcher, and announces a shut
 Each of those gets a unit of its own. See docs/dead-man.md.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Sequence

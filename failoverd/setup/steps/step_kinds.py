@@ -1,7 +1,5 @@
 """Lists the kinds of setup steps, and says when two steps make the same change."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ Every script defines `is_done`, `act` and `take_back`. The same text is executed
 pasting, and recorded for `--undo`. Each also needs a function in `steps/preconditions.sh`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import shlex
 from collections.abc import Iterator, Mapping, Sequence

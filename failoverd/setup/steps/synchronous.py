@@ -7,8 +7,6 @@ The value does not show whether `synchronous` is `managed` or `strict`. Setup no
 comment on the monitoring role, for the host that replaces a lost monitor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 
 from failoverd.config.daemon_section import Daemon

@@ -6,8 +6,6 @@ start gate and stop its watcher, and verify that. Only then end the keeper, whic
 the lease, and remove the roles and rules on which the watcher depends.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Inspects the hosts for `setup --undo`: what is installed, and which node is the primary."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -6,8 +6,6 @@ standbys are replaced. Each node has a note on disk until it is finished, so the
 repeated. The notes name the new system identifier, and are void if the operator has gone back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

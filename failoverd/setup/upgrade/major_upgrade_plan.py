@@ -1,7 +1,5 @@
 """Checks the hosts after pg_upgrade, and plans the rest of a major upgrade. Changes nothing."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Replaces what refers to the previous major version: its units, paths and recorded changes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

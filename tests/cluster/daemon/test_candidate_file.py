@@ -1,7 +1,5 @@
 """A file that the daemon does not run with is validated, and never passes for the daemon's."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

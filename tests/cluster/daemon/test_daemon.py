@@ -1,7 +1,5 @@
 """The daemon's HTTP interface and command line, on real servers and without root."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

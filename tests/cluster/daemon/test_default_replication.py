@@ -1,7 +1,5 @@
 """The real daemon on a configuration that writes neither `synchronous` nor `keeper`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The lease and the shared journal, against a real etcd on this machine."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

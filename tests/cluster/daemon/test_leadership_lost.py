@@ -1,7 +1,5 @@
 """A daemon stops acting as soon as it loses the leadership, at any step of an effect."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

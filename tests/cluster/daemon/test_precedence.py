@@ -1,7 +1,5 @@
 """A daemon that came later waits for the first one, however seldom that polls."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import subprocess

@@ -1,7 +1,5 @@
 """A real daemon keeps answering removed health checks until an operator releases them."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A second daemon started for the same cluster exits with an error, and the first continues."""
 
-from __future__ import annotations
-
 import os
 import pty
 import subprocess

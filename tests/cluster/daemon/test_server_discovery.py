@@ -1,7 +1,5 @@
 """Discovery of a server's directories when the configuration omits them."""
 
-from __future__ import annotations
-
 import pytest
 import yaml
 

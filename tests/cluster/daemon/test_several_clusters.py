@@ -1,7 +1,5 @@
 """One daemon with several clusters: signals, and reloads that affect only changed clusters."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

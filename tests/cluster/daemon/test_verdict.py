@@ -1,7 +1,5 @@
 """Status, check, the role routes and the notifications agree about faults of real servers."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """The application's login and query, against real servers and through a real PgBouncer."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

@@ -1,7 +1,5 @@
 """A faulty archive does not stall a promotion or a repoint, and what it holds is not ignored."""
 
-from __future__ import annotations
-
 import os
 import signal
 from dataclasses import replace

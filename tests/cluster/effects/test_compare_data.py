@@ -1,7 +1,5 @@
 """Missing pages are found on real servers, and relations that merely differ in size are not."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A new primary that cannot name its emptied relations leaves a possible loss."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

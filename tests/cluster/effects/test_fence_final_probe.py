@@ -1,7 +1,5 @@
 """The fence probes the primary once more before stopping it, in case it has recovered."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """When the fence runs a custom command, and when it believes that command."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Trial logins from one real server's host to another server."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.config.models import Replication

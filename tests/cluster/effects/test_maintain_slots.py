@@ -1,7 +1,5 @@
 """A consumed slot advances although transactions always overlap."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 

@@ -1,7 +1,5 @@
 """Redirecting a real PgBouncer that is multi-process, paused or in a transaction."""
 
-from __future__ import annotations
-
 import subprocess
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Promotion by an unprivileged role while a query, a pause or slot synchronization blocks it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

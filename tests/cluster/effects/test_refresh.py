@@ -1,7 +1,5 @@
 """The slot limit follows the free space, and a standby's password file follows the secret."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

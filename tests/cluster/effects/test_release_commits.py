@@ -1,7 +1,5 @@
 """An empty synchronous_standby_names releases commits although the checkpointer is busy."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 

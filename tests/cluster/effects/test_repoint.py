@@ -3,8 +3,6 @@
 All tests share one failover. Each test uses its own standby, set up differently beforehand.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, replace
 

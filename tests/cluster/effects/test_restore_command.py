@@ -1,7 +1,5 @@
 """`setup` and the daemon remove Barman's option --partial from restore_command."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

@@ -1,7 +1,5 @@
 """A standby retains the WAL that the primary's consumers need, and hands it to their slots."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

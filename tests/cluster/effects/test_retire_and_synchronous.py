@@ -1,7 +1,5 @@
 """Retiring a standby whose promotion was requested, and setting synchronous_standby_names."""
 
-from __future__ import annotations
-
 import os
 import signal
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Logical slots are copied from a crashed primary, complete or not at all."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field, replace
 

@@ -1,7 +1,5 @@
 """Looking for signs of life from a node that is reported to be powered off."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from dataclasses import replace

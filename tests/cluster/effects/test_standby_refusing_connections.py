@@ -1,7 +1,5 @@
 """Failover to a standby that refuses new connections."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

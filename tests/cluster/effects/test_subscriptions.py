@@ -1,7 +1,5 @@
 """A poll finds the subscriptions, and the host makes them wait for synchronous replication."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.core.facts.derived import Derived

@@ -1,7 +1,5 @@
 """Unfence fails quickly if the old primary cannot accept writes, without awaiting promotion."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """A clean stop of the primary does not wait for a WAL consumer that hangs."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Describe and compare two real servers."""
 
-from __future__ import annotations
-
 from failoverd.core.readiness.comparison.compare import compare
 from failoverd.core.readiness.comparison.description import Description, Pair
 from failoverd.core.readiness.comparison.difference import Comparison, Consequence

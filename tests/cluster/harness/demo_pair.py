@@ -1,7 +1,5 @@
 """Run the demo's primary and standby in a temporary directory, optionally with a daemon."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """Build the context that runs the daemon's actions (effects) against real local servers."""
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ClusterView
 from failoverd.core.facts.values import NodeName, SystemIdentifier, Timeline

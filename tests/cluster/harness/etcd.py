@@ -1,7 +1,5 @@
 """Run a real single-member etcd on this machine."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A small XFS or ext4 on a loop device, which can be filled to its last block and inode."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

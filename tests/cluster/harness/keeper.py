@@ -1,7 +1,5 @@
 """Drive a real keeper process as the daemon does, and compare its WAL with a server's."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

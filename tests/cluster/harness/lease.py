@@ -1,7 +1,5 @@
 """A local primary with a closed start gate, its record and its lease."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

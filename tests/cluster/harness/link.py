@@ -1,7 +1,5 @@
 """A TCP relay in front of a server, which can be slow or lose its connections without a trace."""
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

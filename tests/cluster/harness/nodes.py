@@ -1,7 +1,5 @@
 """Describe a real server as a node to probe."""
 
-from __future__ import annotations
-
 from failoverd.clock import monotonic
 from failoverd.core.facts.values import NodeName
 from failoverd.effects.context import Node

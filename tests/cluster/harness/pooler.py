@@ -1,7 +1,5 @@
 """Run the system's PgBouncer on loopback in front of real servers."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

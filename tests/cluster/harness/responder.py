@@ -1,7 +1,5 @@
 """The health check script, configured for a local test server."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from failoverd.setup.health.health_responder import ACCOUNT, responder_program

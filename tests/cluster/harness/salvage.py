@@ -1,7 +1,5 @@
 """Helpers for salvage tests: a crashed primary has WAL that its standby lacks."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping

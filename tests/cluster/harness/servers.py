@@ -4,8 +4,6 @@
 need: trust authentication on loopback, standbys, and a client for the host program.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -1,7 +1,5 @@
 """Make a server's logins wait for a catalog lock, and count those that do."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import subprocess

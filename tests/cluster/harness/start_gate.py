@@ -3,8 +3,6 @@
 The start gate is the script that keeps a primary from starting until failoverd allows it.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

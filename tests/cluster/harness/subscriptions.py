@@ -1,7 +1,5 @@
 """A publisher for a local server to subscribe to."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from failoverd.demo import postgres

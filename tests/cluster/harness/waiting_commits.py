@@ -1,7 +1,5 @@
 """Make a real server's commits wait for a synchronous standby, and poll it as the daemon does."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """The check for tunnels knows the daemon's address, although sudo removes SSH_CONNECTION."""
 
-from __future__ import annotations
-
 import subprocess
 
 from failoverd.demo import postgres

@@ -1,7 +1,5 @@
 """A login event trigger that writes does not hang our sessions while commits wait for a standby."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

@@ -1,7 +1,5 @@
 """The host program copes with what PostgreSQL 19 has added or changed."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

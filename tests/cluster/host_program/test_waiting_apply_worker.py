@@ -1,7 +1,5 @@
 """No fence lets an apply worker confirm a commit that is still waiting for a receiver."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Setup really tries each login before it writes the marker, and no pooler gets a password."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Readiness probes of a real server report timeouts and samples, and rarely scan its relations."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Rehearsals (harmless trial runs) predict the result of a real login, write or server start."""
 
-from __future__ import annotations
-
 import contextlib
 import http.server
 import os

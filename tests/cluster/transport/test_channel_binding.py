@@ -1,7 +1,5 @@
 """The daemon and the keeper log in only where the server proves that it knows the password."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import select

@@ -1,7 +1,5 @@
 """DNS queries and dynamic updates against a local BIND."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The etcd client against a real local etcd."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

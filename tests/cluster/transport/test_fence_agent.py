@@ -1,7 +1,5 @@
 """Passing options to a fence agent, parsed by the standard fence-agents library."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

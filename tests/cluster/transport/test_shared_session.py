@@ -1,7 +1,5 @@
 """An SQL session shared between its owner and a borrower."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 

@@ -1,7 +1,5 @@
 """SQL sessions on servers with unusual settings or behind a pooler."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Verification of the server's certificate, and login with a client certificate."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

@@ -3,8 +3,6 @@
 Each event begins and ends with a healthy cluster, so that one cluster can go through many.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 pytest does not collect this file by default, because the browser is a 100 MB download.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A failover stays fast with 10,000 incidents, a full disk and a command that prints 1 GB."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from pathlib import Path

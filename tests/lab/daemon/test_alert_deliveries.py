@@ -4,8 +4,6 @@ A real daemon's metrics are recorded through the events, and then replayed to a 
 Alertmanager with the shipped files.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 

@@ -1,7 +1,5 @@
 """The routes and inhibit rules of the shipped configuration, in the real Alertmanager."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.machine import run

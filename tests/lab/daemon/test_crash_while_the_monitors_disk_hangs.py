@@ -3,8 +3,6 @@
 The watcher then restarts the primary, as it does if the daemon is dead.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.installed import InstalledCluster

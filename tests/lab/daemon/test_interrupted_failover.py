@@ -1,7 +1,5 @@
 """Cleanup after an interrupted failover. Each test names the rule in docs/design.md it checks."""
 
-from __future__ import annotations
-
 import json
 import signal
 import time

@@ -5,8 +5,6 @@ of a run without faults. A kill at a read-only call leaves the same state as one
 `KEEPER=1`, the cluster has the keeper and `synchronous: strict`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """The manual's recipe for Slack, run with the real jq and curl."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

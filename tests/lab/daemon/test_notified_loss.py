@@ -1,7 +1,5 @@
 """A loss is notified once, with the right node, and only if it is one."""
 
-from __future__ import annotations
-
 import os
 import time
 

@@ -1,7 +1,5 @@
 """What an operator reads when a server does not start, a standby is down, or commits hang."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster

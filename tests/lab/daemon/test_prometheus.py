@@ -1,7 +1,5 @@
 """The alert rules and the dashboard, checked with promtool and a real Prometheus."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster

@@ -1,7 +1,5 @@
 """Any text that an operator gives as a reason is treated as data and breaks no output."""
 
-from __future__ import annotations
-
 from xml.etree import ElementTree as ET
 
 import pytest

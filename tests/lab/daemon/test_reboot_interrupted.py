@@ -1,7 +1,5 @@
 """Kill the daemon or cut the power at each step of `restart --reboot` (`make every-step`)."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

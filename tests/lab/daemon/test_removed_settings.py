@@ -1,7 +1,5 @@
 """A removed setting refuses the reload, or degrades the verdict, until the printed commands ran."""
 
-from __future__ import annotations
-
 import pytest
 import yaml
 

@@ -3,8 +3,6 @@
 `make every-step` runs this. Each test kills one rolling restart many times.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Of several daemons without etcd, exactly one acts."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster

@@ -1,7 +1,5 @@
 """No secret appears in failoverd's output, its report files or any command line."""
 
-from __future__ import annotations
-
 import json
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """The signals documented in failoverd(8), sent to the real daemon."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

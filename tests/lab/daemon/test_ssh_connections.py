@@ -1,7 +1,5 @@
 """`daemon.ssh_connections` limits idle connections, but not those of a failover."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.with_rejoin import planned, wait_until_all_stream

@@ -1,7 +1,5 @@
 """The daemon starts, and replaces a lost primary, although the disk of its state_dir is full."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.installed import InstalledCluster

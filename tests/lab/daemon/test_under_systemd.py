@@ -1,7 +1,5 @@
 """The shipped systemd unit, with its sandbox, managing real servers."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

@@ -1,7 +1,5 @@
 """Faults that leave the primary running are in the verdict, and are notified."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.checks.notifications import NOTIFY, notified

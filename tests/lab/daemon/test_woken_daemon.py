@@ -1,7 +1,5 @@
 """A daemon that is suspended during a failover does no harm if others finish it meanwhile."""
 
-from __future__ import annotations
-
 import re
 import signal
 

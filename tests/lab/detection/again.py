@@ -1,7 +1,5 @@
 """Repeats an action in a background thread for as long as a condition lasts."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

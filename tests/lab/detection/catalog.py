@@ -1,7 +1,5 @@
 """Every condition that the detection tests try on real servers."""
 
-from __future__ import annotations
-
 from tests.lab.detection.condition import Condition
 from tests.lab.detection.lost import LOST
 from tests.lab.detection.network import NETWORK

@@ -1,7 +1,5 @@
 """A certificate authority for the lab, which issues valid or expired server certificates."""
 
-from __future__ import annotations
-
 import datetime as dt
 import ipaddress
 from functools import cache

@@ -1,7 +1,5 @@
 """Describes a condition of the cluster: how to cause it, and what the daemon must do about it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any

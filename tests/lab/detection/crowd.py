@@ -1,7 +1,5 @@
 """Crowds of client sessions that take every connection slot or keep the CPU busy."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

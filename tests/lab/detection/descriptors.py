@@ -1,7 +1,5 @@
 """Make the running daemon run out of file descriptors."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.lab.harness.clusters.quick import QuickCluster

@@ -1,7 +1,5 @@
 """Suspend the daemon, or its whole host, for longer than the failure threshold."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

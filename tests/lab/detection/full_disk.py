@@ -1,7 +1,5 @@
 """Puts the daemon's state directory on a small file system that tests can fill."""
 
-from __future__ import annotations
-
 from tests.lab.harness.clusters.quick import QuickCluster
 from tests.lab.harness.hosts.host import UNPRIVILEGED_ID
 from tests.lab.harness.hosts.monitor import STATE_DIR

@@ -1,7 +1,5 @@
 """An idle session that holds a table lock."""
 
-from __future__ import annotations
-
 import subprocess
 
 from tests.lab.harness.clusters.quick import QuickCluster

@@ -1,7 +1,5 @@
 """Conditions in which the primary is lost or loses its role."""
 
-from __future__ import annotations
-
 from tests.lab.detection.condition import Condition
 from tests.lab.detection.frozen_daemon import sleep_while_the_primary_dies
 from tests.lab.detection.refusing import PASSING

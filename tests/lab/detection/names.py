@@ -1,7 +1,5 @@
 """Nodes that are configured by host name, and failures of name resolution."""
 
-from __future__ import annotations
-
 from tests.lab.harness.clusters.quick import QuickCluster
 from tests.lab.harness.lab import Lab
 

@@ -4,8 +4,6 @@ If the database hosts can still reach each other, or the primary's Unix socket r
 the diagnosis is `partitioned`.
 """
 
-from __future__ import annotations
-
 from tests.lab.detection.again import Again, Pause
 from tests.lab.detection.condition import Condition, nothing
 from tests.lab.detection.names import BY_NAME, forget_names, known_by_name, lose_name_server

@@ -1,7 +1,5 @@
 """Faults of the daemon, its host or the standby, which must not count against the primary."""
 
-from __future__ import annotations
-
 from tests.lab.detection.condition import Condition
 from tests.lab.detection.descriptors import get_them_back, run_out
 from tests.lab.detection.frozen_daemon import sleep_and_wake, suspend_and_resume

@@ -1,7 +1,5 @@
 """Overloads the daemon's host with busy processes that have a higher priority."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

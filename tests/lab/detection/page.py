@@ -3,8 +3,6 @@
 Usage: python -m tests.lab.detection.page
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path

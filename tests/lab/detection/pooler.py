@@ -1,7 +1,5 @@
 """PgBouncer between failoverd and the primary, on the primary's host, on a port of its own."""
 
-from __future__ import annotations
-
 import signal
 
 from tests.lab.detection.again import Again, Pause

@@ -1,7 +1,5 @@
 """A server whose crash recovery takes a long time."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

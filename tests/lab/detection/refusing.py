@@ -1,7 +1,5 @@
 """Conditions in which the server is alive but rejects connections or queries."""
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -4,8 +4,6 @@ This works on kernels without sch_netem. The host's packet filter redirects the 
 connections to the relay, so addresses and ports do not change.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Puts the WAL on a separate file system, and injects storage faults there."""
 
-from __future__ import annotations
-
 from tests.lab.detection.again import Again, Pause
 from tests.lab.harness.clusters.quick import QuickCluster
 from tests.lab.harness.hosts.server import DATA_DIR, DatabaseHost

@@ -1,7 +1,5 @@
 """A postmaster that cannot fork accepts no new sessions, while its existing ones work."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster

@@ -3,8 +3,6 @@
 `make lab` tries one condition of each diagnosis; `make detection` tries them all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

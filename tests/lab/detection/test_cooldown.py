@@ -1,7 +1,5 @@
 """During the cooldown a second failover is blocked, and the cluster is left unchanged."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster, would_work

@@ -1,7 +1,5 @@
 """The steps and commands that lead away from a full data disk."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """While the journal's disk is full the daemon reports it and takes no action, then recovers."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.detection.full_disk import ask_in_vain, fill, make_room, small_state_directory

@@ -1,7 +1,5 @@
 """If the primary's host is unreachable, no standby is promoted without a fence proof."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster

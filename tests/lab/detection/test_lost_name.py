@@ -3,8 +3,6 @@
 Many private name services drop the record of a machine that is stopped or deleted.
 """
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -4,8 +4,6 @@ This test limits the address space (prlimit --as), so that allocations fail. Rea
 causes a SIGKILL instead, which tests/systemd covers.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.detection.descriptors import limit

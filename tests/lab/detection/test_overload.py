@@ -1,7 +1,5 @@
 """A daemon that is starved of CPU. This is not a `Condition` because it cannot serve its status."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """A primary that runs but cannot commit is replaced, unless its fault is brief or would follow."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

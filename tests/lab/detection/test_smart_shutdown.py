@@ -4,8 +4,6 @@ SIGTERM asks for a smart shutdown, which refuses new sessions and waits for the 
 applications have left, only failoverd's own sessions keep the server from stopping.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """A failed standby never affects the primary. These are not `Condition`s, since pg2 is down."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster, would_work

@@ -1,7 +1,5 @@
 """Faults that resemble a primary which cannot commit, but must not replace it (rule 36)."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """Run one condition on a real pair of servers, and save the result for tried.md."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

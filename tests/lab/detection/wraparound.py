@@ -4,8 +4,6 @@ A forgotten replication slot prevents vacuum from freeing ids, as often happens 
 PostgreSQL documentation, "Preventing Transaction ID Wraparound Failures".
 """
 
-from __future__ import annotations
-
 import shutil
 
 from tests.lab.harness.clusters.quick import QuickCluster

@@ -1,7 +1,5 @@
 """Conditions in which reads work but writes fail or hang."""
 
-from __future__ import annotations
-
 from tests.lab.detection.condition import Condition
 from tests.lab.detection.recovery import lose_a_backend
 from tests.lab.detection.storage import (

@@ -3,8 +3,6 @@
 This uses libfaketime, which reads the offset from a file whenever the clock is read.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

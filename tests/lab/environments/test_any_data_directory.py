@@ -1,7 +1,5 @@
 """An old primary rejoins even if the name of its data directory has special characters."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.with_rejoin import (

@@ -1,7 +1,5 @@
 """A standby is repointed to the new primary, however its primary_conninfo is written."""
 
-from __future__ import annotations
-
 import functools
 
 import pytest

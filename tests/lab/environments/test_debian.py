@@ -1,7 +1,5 @@
 """Servers run by Debian's postgresql-common, which keeps their configuration in /etc."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster

@@ -1,7 +1,5 @@
 """Failovers with what Debian 13 adds: the settings of PostgreSQL 17 and a socket-activated sshd."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

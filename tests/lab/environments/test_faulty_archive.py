@@ -1,7 +1,5 @@
 """Roles change whatever state a pgBackRest archive is in, and a restore then has every commit."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

@@ -1,7 +1,5 @@
 """Failovers work even if a restored test server has left a history file in the archive."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster

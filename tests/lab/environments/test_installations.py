@@ -1,7 +1,5 @@
 """A selection of the unusual installations that `make installations` tests."""
 
-from __future__ import annotations
-
 import itertools
 import time
 

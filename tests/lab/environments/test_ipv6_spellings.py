@@ -1,7 +1,5 @@
 """Different spellings of an IPv6 address compare equal, so a correct target is not changed."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import wait_until_it_would_work

@@ -1,7 +1,5 @@
 """When failoverd logs out, logind must not harm the server or the dead-man switch."""
 
-from __future__ import annotations
-
 import json
 import re
 

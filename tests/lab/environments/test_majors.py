@@ -1,7 +1,5 @@
 """End-to-end failovers on each supported major version of PostgreSQL."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clients.ledger import Account

@@ -1,7 +1,5 @@
 """A cluster whose node names have capitals and dots fails over, rejoins and switches back."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.with_rejoin import planned, wait_until_all_stream

@@ -1,7 +1,5 @@
 """Failover, redirect and rejoin work with special characters in names and passwords."""
 
-from __future__ import annotations
-
 import json
 from xml.etree import ElementTree as ET
 

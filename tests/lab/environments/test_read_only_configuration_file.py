@@ -1,7 +1,5 @@
 """An old primary is rewound even if `postgres` cannot write its configuration file."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.with_rejoin import (

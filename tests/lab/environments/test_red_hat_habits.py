@@ -1,7 +1,5 @@
 """Health checks on hosts like those of RHEL 8: with Python 3.6, and set up under a strict umask."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -3,8 +3,6 @@
 Failovers with that configuration are tested by `network=one-for-replication` in installations.py.
 """
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """A primary in smart shutdown is diagnosed as busy, whatever the language of its messages."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """Real soft reboots, which need the systemd of Debian 13."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

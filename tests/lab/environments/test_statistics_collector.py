@@ -1,7 +1,5 @@
 """Up to version 14, every read of statistics takes 10 s on a server that has no collector."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.installations import nothing_fails

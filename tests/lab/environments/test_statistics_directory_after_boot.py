@@ -6,8 +6,6 @@ one lacks, so it needs crash recovery and a rewind. It must rejoin without an op
 nothing has run pg_ctlcluster since the boot.
 """
 
-from __future__ import annotations
-
 import shutil
 import time
 

@@ -1,7 +1,5 @@
 """A setting that is not valid UTF-8 does not prevent a failover."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster

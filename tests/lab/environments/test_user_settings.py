@@ -3,8 +3,6 @@
 tests/cluster/host_program/test_sql.py covers each host verb much faster.
 """
 
-from __future__ import annotations
-
 import json
 
 import pytest

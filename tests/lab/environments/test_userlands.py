@@ -1,7 +1,5 @@
 """A full pass on each userland: setup, a crash with salvage, a rejoin and a switchover."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

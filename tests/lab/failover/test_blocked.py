@@ -1,7 +1,5 @@
 """A failover is blocked while the fence is unproven. SSH or an operator can unblock it."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster

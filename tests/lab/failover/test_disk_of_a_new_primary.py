@@ -1,7 +1,5 @@
 """Unused replication slots must not fill the WAL disk of a new primary."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.detection.storage import MOVE

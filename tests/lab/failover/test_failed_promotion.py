@@ -1,7 +1,5 @@
 """A candidate whose promotion hangs is stopped before the next standby is promoted."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.several_standbys import new_primary, watched_with

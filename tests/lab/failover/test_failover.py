@@ -1,7 +1,5 @@
 """End-to-end failovers between real hosts, over SSH, while an application writes."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Repeated failovers lose no acknowledged commit, even if the standbys lag far behind."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 

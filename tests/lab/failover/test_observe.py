@@ -1,7 +1,5 @@
 """In observe mode the daemon takes no action and records what it would have done."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

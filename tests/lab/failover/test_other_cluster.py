@@ -1,7 +1,5 @@
 """The primary's volume is missing, and an empty cluster runs at its path and port."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

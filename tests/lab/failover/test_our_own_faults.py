@@ -1,7 +1,5 @@
 """A fault of the daemon or of a standby never counts as a failure of the primary."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

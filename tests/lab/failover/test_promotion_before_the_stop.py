@@ -1,7 +1,5 @@
 """An administrator fails over by hand beside the daemon, in the wrong order or the right one."""
 
-from __future__ import annotations
-
 import json
 import time
 

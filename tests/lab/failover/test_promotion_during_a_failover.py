@@ -1,7 +1,5 @@
 """An administrator promotes a standby while failoverd is failing over, on the default settings."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

@@ -1,7 +1,5 @@
 """An outage has not ended while the new primary rejects the applications' writes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster

@@ -1,7 +1,5 @@
 """A three-node cluster survives alternating crashes and switchovers without an operator."""
 
-from __future__ import annotations
-
 import statistics
 import sys
 

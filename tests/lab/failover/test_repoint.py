@@ -1,7 +1,5 @@
 """After a failover, the other standbys stream from the new primary with their own settings."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.several_standbys import (

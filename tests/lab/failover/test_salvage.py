@@ -1,7 +1,5 @@
 """When salvage over SSH is disrupted, either nothing is lost or the loss is reported."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """A real split brain is detected, reported with its diverged commits, and fenced if allowed."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

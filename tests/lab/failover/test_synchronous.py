@@ -1,7 +1,5 @@
 """`synchronous: managed` removes and restores standbys, which determines what a crash loses."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sqlite3

@@ -1,7 +1,5 @@
 """For every block reason, the command that `failoverd status` suggests works when pasted."""
 
-from __future__ import annotations
-
 import re
 import signal
 from concurrent.futures import ThreadPoolExecutor

@@ -3,8 +3,6 @@
 In both cases, `check` has already found the fault, and commits wait for the standby or the keeper.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 

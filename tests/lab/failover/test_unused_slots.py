@@ -1,7 +1,5 @@
 """After a change of roles, every replication slot on every node is in use."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.with_rejoin import planned, wait_until_all_stream

@@ -1,7 +1,5 @@
 """The conditions under which the dead-man switch on a primary's host fires, or does not fire."""
 
-from __future__ import annotations
-
 import signal
 import time
 

@@ -1,7 +1,5 @@
 """How the daemon arms, renews and disarms the dead-man switch, and uses it as a fence proof."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

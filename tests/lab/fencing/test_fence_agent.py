@@ -1,7 +1,5 @@
 """If the primary's host is lost, a standby is promoted only after a fence agent powers it off."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster

@@ -1,7 +1,5 @@
 """A failed fence blocks the failover, and the status gives the reason and the next step."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shutil

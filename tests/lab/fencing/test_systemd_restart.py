@@ -1,7 +1,5 @@
 """Fencing a primary that systemd restarts automatically and starts at every boot."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import ClassVar
 

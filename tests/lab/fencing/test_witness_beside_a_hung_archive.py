@@ -3,8 +3,6 @@
 The candidate boots within seconds, and a second standby stays healthy throughout.
 """
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """The lab: database hosts, a monitor and an application host on one private network."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import shutil

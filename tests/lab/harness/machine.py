@@ -1,7 +1,5 @@
 """The lab's requirements on the machine, and a helper for running programs there."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import fcntl

@@ -4,8 +4,6 @@ Addresses are in 192.0.2.0/24 (TEST-NET-1, RFC 5737), so no packet can reach a r
 are dropped by the receiving host's filter, so the sender sees only a bad network.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

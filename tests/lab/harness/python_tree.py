@@ -5,8 +5,6 @@ even below /root, because host_init makes the parent directories traversable. Th
 world-readable.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

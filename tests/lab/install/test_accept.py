@@ -1,7 +1,5 @@
 """failoverd does not act on a node whose identity has changed until an operator accepts it."""
 
-from __future__ import annotations
-
 import pytest
 import yaml
 

@@ -1,7 +1,5 @@
 """The Ansible role and the commands of docs/automation.md, with the real ansible-core."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from hashlib import sha256

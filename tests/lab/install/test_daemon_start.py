@@ -1,7 +1,5 @@
 """`failoverd setup` shows the daemon's own error if the service fails."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

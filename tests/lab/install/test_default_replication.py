@@ -1,7 +1,5 @@
 """`setup` converts a cluster to the default replication, on which its other tasks then work."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

@@ -1,7 +1,5 @@
 """The commands shown in the documentation work when pasted on real servers."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The README's first cluster, on hosts that really boot, mostly from the Debian package."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """A file that names only the nodes gives the same cluster as the one that `setup` writes."""
 
-from __future__ import annotations
-
 import pytest
 import yaml
 

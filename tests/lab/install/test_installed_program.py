@@ -1,7 +1,5 @@
 """Failovers work with an SSH key that is restricted to running the host program."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.with_rejoin import planned, wait_until_all_stream

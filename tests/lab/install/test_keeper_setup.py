@@ -1,7 +1,5 @@
 """The keeper is installed by `setup`, runs in the shipped sandbox, and is removed by `--undo`."""
 
-from __future__ import annotations
-
 import pytest
 import yaml
 

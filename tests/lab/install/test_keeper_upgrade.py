@@ -1,7 +1,5 @@
 """Commits continue while the packaged daemon is upgraded, stopped, killed and downgraded."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

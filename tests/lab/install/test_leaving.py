@@ -1,7 +1,5 @@
 """`setup --undo` and the replacement of a lost monitor harm neither the primary nor replication."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

@@ -1,7 +1,5 @@
 """Migration from a real Patroni or repmgr: failoverd first observes, then replaces it."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A new user gets a working cluster from the README alone, or by hand from `check`'s fixes."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -3,8 +3,6 @@
 The servers have PostgreSQL's own default, `ssl = off`.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.installed import InstalledCluster

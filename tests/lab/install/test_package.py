@@ -1,7 +1,5 @@
 """The Debian package on a minimal Debian, the RPM under Debian's rpm, and the other installs."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

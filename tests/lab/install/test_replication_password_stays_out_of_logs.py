@@ -1,7 +1,5 @@
 """`pg_basebackup -R` puts the password into primary_conninfo. A failover must not spread it."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.installed import InstalledCluster

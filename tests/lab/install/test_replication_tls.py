@@ -1,7 +1,5 @@
 """A cluster that replicated with `sslmode=verify-full` before setup still does after a rejoin."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

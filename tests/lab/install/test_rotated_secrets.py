@@ -1,7 +1,5 @@
 """Replacing secrets as docs/security.md says leaves a working cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.installed import InstalledCluster

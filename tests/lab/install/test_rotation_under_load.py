@@ -1,7 +1,5 @@
 """Secrets are rotated as docs/security.md says, while the daemon runs and applications write."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import time

@@ -1,7 +1,5 @@
 """No password and no row can be read on the network, in a log or in a base backup."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

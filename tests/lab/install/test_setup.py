@@ -1,7 +1,5 @@
 """`failoverd setup` takes unmonitored servers to a passing check with one command."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """`failoverd setup` works behind NAT, with a jump host, and with unusual login settings."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.hosts.server import DATA_DIR

@@ -1,7 +1,5 @@
 """`failoverd setup` checks first and changes second, on hosts that are locked down."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.hosts.server import DATA_DIR, HOME

@@ -1,7 +1,5 @@
 """The commands in the manual install, override and remove the gate on a Debian host."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.hosts.debian import DebianHost, wait_until_up

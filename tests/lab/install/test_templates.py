@@ -1,7 +1,5 @@
 """failoverd never edits a templated config.yaml or pg_hba.conf, and says what they need."""
 
-from __future__ import annotations
-
 import pytest
 import yaml
 

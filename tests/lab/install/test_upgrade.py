@@ -1,7 +1,5 @@
 """The commands of docs/upgrade.md upgrade and downgrade a loaded cluster without harming it."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import time

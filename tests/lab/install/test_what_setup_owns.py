@@ -1,7 +1,5 @@
 """docs/setup.md lists what a real setup does, and `check` leads back to all of it."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What `failoverd check` says before a fault, and whether a standby takes over after it."""
 
-from __future__ import annotations
-
 import json
 
 from tests.lab.harness.clusters.quick import QuickCluster

@@ -1,7 +1,5 @@
 """Damage to received, unreplayed WAL on a standby loses no commit if another disk has that WAL."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.core.facts.values import Lsn

@@ -1,7 +1,5 @@
 """A clone that streams under a standby's name acknowledges commits which that standby lacks."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.detection.lost import BY_COMMAND, can_be_turned_off, lose_host

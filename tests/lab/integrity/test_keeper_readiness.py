@@ -1,7 +1,5 @@
 """`check` tries the keeper's login on the standby, and `status` leads to `relax`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.with_rejoin import planned

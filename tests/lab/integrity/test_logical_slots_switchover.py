@@ -1,7 +1,5 @@
 """With `logical_slots: report`, a switchover drains a slot, drops it, and reports the repair."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

@@ -1,7 +1,5 @@
 """Planned work destroys nothing that PostgreSQL alone would keep, and a failover names its loss."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

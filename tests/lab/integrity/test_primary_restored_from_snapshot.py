@@ -1,7 +1,5 @@
 """A primary that is restored from a snapshot writes a history that differs from its standby's."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.with_rejoin import planned, wait_until_all_stream

@@ -1,7 +1,5 @@
 """No commit is lost silently after a host was restored from an image (rule 23)."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

@@ -1,7 +1,5 @@
 """A role with `synchronous_commit = local` is named before a failover, and in its report."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """A subscription skips the changes that only the lost primary had applied, which is reported."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.detection.lost import BY_COMMAND, can_be_turned_off, lose_host

@@ -3,8 +3,6 @@
 The primary is cut off from failoverd and the standby, but still reaches the publisher.
 """
 
-from __future__ import annotations
-
 import time
 
 import pytest

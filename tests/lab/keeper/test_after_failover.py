@@ -1,7 +1,5 @@
 """The successor of a lost primary writes without limit, and gets a standby again."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """The way out that `status` gives works when waiting commits have taken every connection."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

@@ -1,7 +1,5 @@
 """A diverged old primary acknowledges none of its successor's commits (rule 5m)."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

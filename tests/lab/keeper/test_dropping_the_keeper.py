@@ -3,8 +3,6 @@
 If all is called well afterwards, losing the standby must not stop commits.
 """
 
-from __future__ import annotations
-
 import time
 
 import pytest

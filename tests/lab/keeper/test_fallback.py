@@ -1,7 +1,5 @@
 """Under `synchronous: managed`, losing one host neither stops the writes nor loses a commit."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """`status` is not well, and promises no takeover, while the journal or the keeper has no space."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

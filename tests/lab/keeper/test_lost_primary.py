@@ -1,7 +1,5 @@
 """The primary is lost with its disk, and the keeper supplies the commits that the standby lacks."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

@@ -1,7 +1,5 @@
 """The new primary is lost for good before the old one has streamed from it."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

@@ -1,7 +1,5 @@
 """With the keeper and `strict`, no planned change or rejoin makes a commit asynchronous."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.keeper import assert_guarantee_held, kept, wait_for_receivers

@@ -1,7 +1,5 @@
 """What happens to commits while the standby, the keeper or both cannot acknowledge them."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -3,8 +3,6 @@
 Before `setup`, the standby had no slot, so the same load would have left pg_wal below 200 MB.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import BootedCluster

@@ -1,7 +1,5 @@
 """A bulk load has outrun the keeper's disk and ended. Then only the standby's host is lost."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

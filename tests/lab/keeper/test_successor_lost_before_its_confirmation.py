@@ -3,8 +3,6 @@
 The old primary's host and the keeper survive, so together they have every acknowledged commit.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

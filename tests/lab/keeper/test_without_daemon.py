@@ -1,7 +1,5 @@
 """Without the daemon, commits continue as long as any receiver streams."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """Failovers work while etcd has a quorum. Without one, no daemon acts."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.several_daemons import LEASE_S, several

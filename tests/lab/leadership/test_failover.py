@@ -1,7 +1,5 @@
 """Three daemons share a three-member etcd. Only the leader acts, and its successor resumes."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

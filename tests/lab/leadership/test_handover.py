@@ -1,7 +1,5 @@
 """The next leader takes over a dead leader's dead-man switch, rejoin, switchover and pause."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.several_daemons import several

@@ -1,7 +1,5 @@
 """The leader loses etcd, the primary or all database hosts, or its disk fills up."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.several_daemons import several

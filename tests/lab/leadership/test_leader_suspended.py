@@ -4,8 +4,6 @@ If one of its calls is delayed until another daemon has finished the failover, t
 call, because it has expired and belongs to an earlier term.
 """
 
-from __future__ import annotations
-
 import signal
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Daemons of two consecutive releases share one etcd, as during a rolling upgrade."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

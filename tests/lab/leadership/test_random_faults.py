@@ -1,7 +1,5 @@
 """Random faults hit the daemons and etcd members during a failover."""
 
-from __future__ import annotations
-
 import random
 import signal
 import time

@@ -1,7 +1,5 @@
 """Three daemons manage two clusters. A fault in one cluster does not affect the other."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

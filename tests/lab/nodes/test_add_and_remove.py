@@ -1,7 +1,5 @@
 """`failoverd add` and `failoverd remove` grow a cluster from one server, and shrink it again."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.core.facts.reserved_names import MARKER_SLOT

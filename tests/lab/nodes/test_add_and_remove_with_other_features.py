@@ -1,7 +1,5 @@
 """`failoverd add` and `failoverd remove` with HAProxy, fence agents and cascading standbys."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

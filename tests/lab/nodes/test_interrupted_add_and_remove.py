@@ -4,8 +4,6 @@
 select a part.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import shutil

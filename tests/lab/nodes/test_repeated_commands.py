@@ -1,7 +1,5 @@
 """Each command says truthfully whether it changes anything, and a repeat changes nothing."""
 
-from __future__ import annotations
-
 import json
 import signal
 

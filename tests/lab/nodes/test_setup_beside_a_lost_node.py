@@ -1,7 +1,5 @@
 """`setup` does what is possible while a node is away, and rebuilds a host that was replaced."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

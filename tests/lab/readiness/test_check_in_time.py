@@ -1,7 +1,5 @@
 """`failoverd check` finishes quickly even if hosts do not respond."""
 
-from __future__ import annotations
-
 import signal
 import time
 

@@ -4,8 +4,6 @@ Both hosts run the same PostgreSQL. A preloaded library makes ICU on pg2 report 
 on another release of the operating system.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster, with_pg3

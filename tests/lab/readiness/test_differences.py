@@ -1,7 +1,5 @@
 """`check` and `diff` report how a standby differs from the primary."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

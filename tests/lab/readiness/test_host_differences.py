@@ -1,7 +1,5 @@
 """`check` compares what the hosts provide: their locales, and the limits of their systemd units."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """`check` names faults that would show only after a promotion, and reports name their effects."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

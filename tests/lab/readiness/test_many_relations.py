@@ -1,7 +1,5 @@
 """The comparison of nodes stays quick on a database with 100,000 relations."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """`failoverd check` reports an extension that is not installed on a standby's host."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster

@@ -1,7 +1,5 @@
 """`failoverd check` passes with nodes addressed by host name or by IPv6."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import wait_until_it_would_work

@@ -1,7 +1,5 @@
 """Either `check` warns of a random difference, or the failover and the application work."""
 
-from __future__ import annotations
-
 import os
 import random
 

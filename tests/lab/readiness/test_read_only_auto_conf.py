@@ -1,7 +1,5 @@
 """A standby with a protected postgresql.auto.conf takes over, or `check` says that it cannot."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.detection.lost import BY_COMMAND, can_be_turned_off, lose_host

@@ -1,7 +1,5 @@
 """Readiness checks find faults on real hosts before a failover would run into them."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

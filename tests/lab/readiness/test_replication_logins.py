@@ -1,7 +1,5 @@
 """Replication logins that would fail are found while the old connections still stream."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

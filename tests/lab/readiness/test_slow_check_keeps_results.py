@@ -1,7 +1,5 @@
 """A slow round of checks does not erase the results of a healthy cluster."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

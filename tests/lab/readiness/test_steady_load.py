@@ -3,8 +3,6 @@
 STEADY_LOAD_S sets the duration. The default is an hour with LAB_SCALE=full, and a minute otherwise.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import time

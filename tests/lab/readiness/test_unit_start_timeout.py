@@ -1,7 +1,5 @@
 """`check` reports a systemd unit that would kill the server during a long crash recovery."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 import pytest

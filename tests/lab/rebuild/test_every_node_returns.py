@@ -1,7 +1,5 @@
 """Whatever took a node out, it becomes a standby again: by itself, or by the printed command."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """Old data that a rebuild keeps inside a data directory does not spread to other nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.with_rejoin import (

@@ -3,8 +3,6 @@
 Each rebuild is killed at all of its calls, or at all of its writes, in turn.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import QuickCluster

@@ -1,7 +1,5 @@
 """A node that PostgreSQL alone would leave out returns by itself, or by the printed command."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

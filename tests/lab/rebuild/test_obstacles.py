@@ -1,7 +1,5 @@
 """A node that returns to an obstacle does no harm, and comes back once the obstacle is gone."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.with_rejoin import planned, wait_until_all_stream

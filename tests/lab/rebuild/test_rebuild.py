@@ -1,7 +1,5 @@
 """`failoverd rebuild` fills or replaces a node's data, whatever its disks look like."""
 
-from __future__ import annotations
-
 import re
 import sys
 

@@ -1,7 +1,5 @@
 """An old primary that cannot be rewound is copied without harm to its disks or to applications."""
 
-from __future__ import annotations
-
 import itertools
 import statistics
 

@@ -1,7 +1,5 @@
 """A node is restored from a backup if that is configured and the backup is usable."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.with_rejoin import planned, wait_until_all_stream

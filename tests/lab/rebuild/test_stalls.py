@@ -1,7 +1,5 @@
 """A replay, a rewind or a copy fails when it stalls, and not when it is slow."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

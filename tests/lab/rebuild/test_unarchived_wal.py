@@ -1,7 +1,5 @@
 """A reboot of the primary's host during an outage of the archive destroys no unarchived WAL."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.installed import InstalledCluster

@@ -1,7 +1,5 @@
 """With the configuration that `setup` prints, HAProxy keeps the sessions of a working primary."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 

@@ -1,7 +1,5 @@
 """A user-defined redirect command is called with the documented input during a real failover."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """An application that finds the primary through DNS follows a real failover."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.redirected import (

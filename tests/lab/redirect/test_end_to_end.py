@@ -1,7 +1,5 @@
 """Redirects and the application's login are verified from the client's side, on real hosts."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """An application that connects through HAProxy follows real failovers."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.redirected import (

@@ -1,7 +1,5 @@
 """Load balancers that were configured for Patroni, on hosts that really boot."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

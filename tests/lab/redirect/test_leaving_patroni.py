@@ -1,7 +1,5 @@
 """The manual's procedure for replacing a real Patroni behind an HAProxy that is never touched."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

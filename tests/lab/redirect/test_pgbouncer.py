@@ -1,7 +1,5 @@
 """An application behind PgBouncer follows real failovers, and PgBouncer is never left paused."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.redirected import (

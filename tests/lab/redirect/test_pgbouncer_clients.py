@@ -1,7 +1,5 @@
 """What the clients of a PgBouncer in transaction mode notice of a switchover and a failover."""
 
-from __future__ import annotations
-
 import re
 import sys
 from datetime import datetime

@@ -1,7 +1,5 @@
 """An operator behind HAProxy does only what failoverd prints, from `setup` to `setup --undo`."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import signal

@@ -1,7 +1,5 @@
 """Reads through a real HAProxy, PgBouncer and name server go only to nodes that are fit."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 

@@ -1,7 +1,5 @@
 """An application that connects to a virtual IP address follows real failovers."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The procedure of docs/restore.md, and each way in which it can go wrong."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

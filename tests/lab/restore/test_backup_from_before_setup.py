@@ -1,7 +1,5 @@
 """docs/restore.md, with a backup that was taken before `setup` made replication synchronous."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

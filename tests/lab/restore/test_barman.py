@@ -1,7 +1,5 @@
 """Barman streams through a failover and a switchover, and restores to a time after both."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

@@ -3,8 +3,6 @@
 RUNS in the environment is the number of restores in the repeated test.
 """
 
-from __future__ import annotations
-
 import time
 
 import pytest

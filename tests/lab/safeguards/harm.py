@@ -4,8 +4,6 @@ The database hosts boot with systemd, and have their settings in the data direct
 conditions expect them. The daemon runs as a plain process, which some conditions manipulate.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import os

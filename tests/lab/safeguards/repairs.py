@@ -1,7 +1,5 @@
 """Undoes conditions that the detection tests leave in place, so that cases can share a pair."""
 
-from __future__ import annotations
-
 from tests.lab.detection.certificates import with_certificates
 from tests.lab.detection.condition import Act
 from tests.lab.detection.names import known_by_name

@@ -4,8 +4,6 @@ The home of `postgres`, and with it failoverd's state directory, is on the root 
 usual layout when only the data directory is a separate mount.
 """
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -4,8 +4,6 @@
 tries a sample of all combinations, which is seeded by the commit or by the variable HARM_SEED.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """A healthy primary is not stopped while it can reach the daemon or an attached standby."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """The safeguards work in units that the operator has changed, and after an upgrade."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 import pytest

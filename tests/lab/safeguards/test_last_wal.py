@@ -1,7 +1,5 @@
 """A primary that shuts down or loses its disk hands over its last WAL, and does so in time."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """failoverd does not restart a server whose unit an operator has masked."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.installed import InstalledCluster

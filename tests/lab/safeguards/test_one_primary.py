@@ -1,7 +1,5 @@
 """No sequence of ordinary events leaves two primaries, or a switch that only seems armed."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

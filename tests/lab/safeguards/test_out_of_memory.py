@@ -1,7 +1,5 @@
 """A backend that the kernel kills for lack of memory leaves no node down."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

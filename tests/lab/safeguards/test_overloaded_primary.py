@@ -1,7 +1,5 @@
 """An overloaded primary keeps running while it commits and replicates, and stops if isolated."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

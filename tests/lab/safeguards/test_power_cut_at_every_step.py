@@ -3,8 +3,6 @@
 Afterwards the primary must serve again by itself, and the same command must finish its job.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import time

@@ -1,7 +1,5 @@
 """Configuration management removes or overwrites what setup installed (rule 30)."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

@@ -1,7 +1,5 @@
 """Restoring a disk image or a journal, or losing the journal, is safe."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

@@ -1,7 +1,5 @@
 """A primary that was not replaced starts again, with or without the daemon."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """A stopping daemon keeps the lease of a lost primary, and releases that of a healthy one."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

@@ -1,7 +1,5 @@
 """Watching a slow or stalled primary does not make it worse (rule 35)."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Failovers within and between sites that are 40 ms apart, on hosts that really boot."""
 
-from __future__ import annotations
-
 import shlex
 import time
 

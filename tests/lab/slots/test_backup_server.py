@@ -1,7 +1,5 @@
 """A backup server continues without a gap after a change of primary, or the status names it."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

@@ -1,7 +1,5 @@
 """A consumer misses no committed change, or it fails visibly and failoverd said so."""
 
-from __future__ import annotations
-
 import itertools
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """Debezium, configured as in the manual, delivers every committed row or stops with an error."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.debezium import start_capture

@@ -1,7 +1,5 @@
 """Keeping a slot harms no failover, and is not promised where the standby cannot do it."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.logical_consumers import SLOTS, feeding

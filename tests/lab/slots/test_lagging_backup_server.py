@@ -1,7 +1,5 @@
 """Planned work leaves no gap in the WAL of a backup server that is behind, or else asks first."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.installed import InstalledCluster

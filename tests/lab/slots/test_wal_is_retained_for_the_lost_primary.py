@@ -1,7 +1,5 @@
 """Even without a keeper, the old primary needs the WAL since the promotion to rejoin."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

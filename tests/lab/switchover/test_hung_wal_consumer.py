@@ -1,7 +1,5 @@
 """A WAL consumer that hangs is named before a switchover, and does not hold up the shutdown."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

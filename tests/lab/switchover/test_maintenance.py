@@ -1,7 +1,5 @@
 """`failoverd maintenance`: the primary crashes while its standby is in maintenance."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.with_rejoin import planned, wait_until_all_stream

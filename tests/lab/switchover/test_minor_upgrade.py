@@ -1,7 +1,5 @@
 """`failoverd restart --run` replaces one real minor release of PostgreSQL with a later one."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 `REBOOT_RUNS=20` repeats the manual's command in one lab.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

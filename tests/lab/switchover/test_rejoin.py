@@ -1,7 +1,5 @@
 """An old primary rejoins as a standby over SSH, automatically or on request."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.quick import FIRST_FAILOVER

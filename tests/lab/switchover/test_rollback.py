@@ -1,7 +1,5 @@
 """A switchover that fails at any point before the promotion reverts to the old primary."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable

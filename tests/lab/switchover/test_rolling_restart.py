@@ -1,7 +1,5 @@
 """`failoverd restart` on real hosts, while an application keeps committing."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 

@@ -1,7 +1,5 @@
 """`failoverd set` on hosts that `failoverd setup` has installed."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.booted import RECOVERY_S

@@ -1,7 +1,5 @@
 """Switchovers and drills on real hosts lose no commits, and revert if they fail."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -10,8 +10,6 @@ or SIGTERM, it cuts the power between two faults and saves the hosts' disks. The
 them again and continues, provided that the commit is the same.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

@@ -4,8 +4,6 @@ The tests, the benchmark and the long run all play these. A step names hosts by 
 had when the scenario began, or at the latest `Measure`.
 """
 
-from __future__ import annotations
-
 import enum
 import itertools
 import time

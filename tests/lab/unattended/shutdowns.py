@@ -1,7 +1,5 @@
 """Shuts hosts down without telling failoverd, and checks what every such handover promises."""
 
-from __future__ import annotations
-
 import json
 import time
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ of that size, whichever tool manages it. A harsh storm is half as long and has m
 A keeper storm takes the daemon away while commits depend on the keeper.
 """
 
-from __future__ import annotations
-
 import enum
 import itertools
 import random

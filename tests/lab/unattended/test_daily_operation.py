@@ -1,7 +1,5 @@
 """The start gate, the dead-man switch and restarts do not get in the way of ordinary work."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """How the operator of `make harsh-storms` reads `failoverd status`. These tests need no lab."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.harsh_trial import SQL_COMMAND, commands_in

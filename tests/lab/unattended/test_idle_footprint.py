@@ -1,7 +1,5 @@
 """An idle cluster that `setup` installed writes no WAL, logs little, and is still watched."""
 
-from __future__ import annotations
-
 import re
 import time
 

@@ -1,7 +1,5 @@
 """Overlapping faults from the storms, each played once with exact timing."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

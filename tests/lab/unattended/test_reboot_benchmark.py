@@ -1,7 +1,5 @@
 """The reboot benchmark fails on each promise that its results break."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench import reboot

@@ -1,7 +1,5 @@
 """Reports give the figures that the clients measured, also after ordinary operator actions."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import time

@@ -1,7 +1,5 @@
 """After `failoverd setup` and nothing else, a cluster recovers from each scenario on its own."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters import sites

@@ -1,7 +1,5 @@
 """A scheduled reboot is a switchover although logins are refused at a renewal or a reload."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

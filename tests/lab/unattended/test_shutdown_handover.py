@@ -1,7 +1,5 @@
 """An orderly shutdown of the primary's host is a switchover and planned work, without a command."""
 
-from __future__ import annotations
-
 import statistics
 import time
 

@@ -1,7 +1,5 @@
 """The handover at a shutdown causes no second primary, no long delay and no unwanted failover."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 

@@ -1,7 +1,5 @@
 """A cluster comes back by itself, however its hosts are rebooted one after another or together."""
 
-from __future__ import annotations
-
 import itertools
 import time
 

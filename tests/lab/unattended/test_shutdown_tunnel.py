@@ -1,7 +1,5 @@
 """A reboot is a switchover although replication and SSH run inside an OpenVPN tunnel."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.installed import InstalledCluster

@@ -1,7 +1,5 @@
 """A host that is shutting down waits for a handover that is slow, but advances."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """The attribution of a storm's seconds without a write. These tests need no lab."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """The published ratio of the storms, and its interval. These tests need no lab."""
 
-from __future__ import annotations
-
 import math
 import random
 from pathlib import Path

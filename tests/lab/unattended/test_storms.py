@@ -1,7 +1,5 @@
 """The schedule of a storm. These tests need no lab."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

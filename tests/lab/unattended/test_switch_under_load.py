@@ -1,7 +1,5 @@
 """The dead-man switch stays armed under heavy writes, as long as the standby keeps up."""
 
-from __future__ import annotations
-
 import re
 import time
 

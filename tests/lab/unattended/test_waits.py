@@ -1,7 +1,5 @@
 """The judge of keeper storms. These tests need no lab."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.checks.commits import Commit

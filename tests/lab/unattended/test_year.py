@@ -5,8 +5,6 @@ in for the weeks in which a cooldown would have ended. The operator pastes the f
 once, after the setup, and otherwise only does the chores.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

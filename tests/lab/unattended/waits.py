@@ -24,8 +24,6 @@ answers neither the sampler nor the client for more than 2 s, although no fault 
 was connected, and the keeper had been usable for the length of a lease and stayed reachable.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence

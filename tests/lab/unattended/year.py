@@ -1,7 +1,5 @@
 """A cluster with TLS everywhere, and what happens to it in a year apart from faults."""
 
-from __future__ import annotations
-
 import secrets
 
 import yaml

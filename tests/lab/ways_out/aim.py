@@ -1,7 +1,5 @@
 """Follows the daemon's log, so that an event can strike at one of its steps."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -18,8 +18,6 @@ in a subdirectory, and still counts in the summary.
 
 # ruff: noqa: T201
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import contextlib

@@ -3,8 +3,6 @@
 Each layout is installed once. Its nodes are configured by host name, so that a name can disappear.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import shutil

@@ -1,7 +1,5 @@
 """Faults of a surviving node, which begin just before the primary ends."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ whatever failoverd does about the first. Nobody helps until both have ended, and
 down for too long. The clients' records then give the verdict (verdict.py).
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """How a primary ends. Each function returns once the server acknowledges no more commits."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -4,8 +4,6 @@ An event plays as a generator, which yields the seconds to wait before it goes o
 therefore run two of them, and stop both at any point.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import subprocess

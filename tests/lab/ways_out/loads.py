@@ -1,7 +1,5 @@
 """The load of a drawn case: how much the clients write, and what other traffic runs beside them."""
 
-from __future__ import annotations
-
 import random
 import time
 from dataclasses import dataclass

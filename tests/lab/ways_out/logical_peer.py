@@ -5,8 +5,6 @@ and the peer subscribes to that in another database. No table has a key, so a ro
 shows as a difference instead of stopping the replication.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

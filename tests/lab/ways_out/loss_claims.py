@@ -1,7 +1,5 @@
 """Compares what `status` and the reports say about lost data with what is really missing."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

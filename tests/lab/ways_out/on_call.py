@@ -4,8 +4,6 @@ The operator decides from `next_steps` alone. The true state of the world is use
 out and to judge it, but never to choose one.
 """
 
-from __future__ import annotations
-
 import enum
 import json
 import re

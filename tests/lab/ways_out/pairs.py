@@ -1,7 +1,5 @@
 """A pair of a situation and an ending: how a seed chooses one, and how it is played and judged."""
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import itertools

@@ -3,8 +3,6 @@
 Two faults can overlap, so each undoes only its own change, even if its host has lost power.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

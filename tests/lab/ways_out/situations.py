@@ -1,7 +1,5 @@
 """What a cluster is doing when its primary ends. Each function brings a healthy cluster there."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from dataclasses import dataclass

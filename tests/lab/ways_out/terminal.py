@@ -1,7 +1,5 @@
 """Runs a pasted command in a terminal, and answers its confirmation prompts."""
 
-from __future__ import annotations
-
 import os
 import re
 import select

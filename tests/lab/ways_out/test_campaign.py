@@ -1,7 +1,5 @@
 """A resumed campaign keeps every attempt, and its summary hides none of them."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict
 

@@ -1,7 +1,5 @@
 """The seeds of `make ways-out DRAWN=1` cover what the campaign claims to play."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

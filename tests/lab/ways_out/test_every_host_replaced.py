@@ -1,7 +1,5 @@
 """The README's first cluster, set up with Enter, loses each of its hosts in turn and no commit."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

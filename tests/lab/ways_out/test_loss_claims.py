@@ -1,7 +1,5 @@
 """The oracle for data rejects every false or missing statement about a loss."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.ways_out.loss_claims import Report, Truth, wrong_claims

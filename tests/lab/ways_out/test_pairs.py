@@ -1,7 +1,5 @@
 """The seeds of `make ways-out` cover what the campaign claims to play."""
 
-from __future__ import annotations
-
 from tests.lab.ways_out.complications import COMPLICATIONS
 from tests.lab.ways_out.endings import ENDINGS
 from tests.lab.ways_out.pairs import Pair

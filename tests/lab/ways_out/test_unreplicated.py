@@ -1,7 +1,5 @@
 """The oracle for data notices what a real cluster loses."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.ways_out import unreplicated

@@ -1,7 +1,5 @@
 """The verdict on a drawn case follows from the clients' records and the operator's commands."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.core.facts.clear_setting import clear_setting_psql

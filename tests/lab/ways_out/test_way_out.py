@@ -1,7 +1,5 @@
 """The primary is lost for good, and the steps in `status` make a surviving node serve."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

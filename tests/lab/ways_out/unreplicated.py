@@ -1,7 +1,5 @@
 """An oracle for the data that replication does not carry (core/facts/unreplicated.py)."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -1,7 +1,5 @@
 """Judges a drawn case by what its clients were told. Nothing here asks failoverd."""
 
-from __future__ import annotations
-
 import enum
 import itertools
 import math

@@ -3,8 +3,6 @@
 The operator takes only the `repair_steps` of the status, and may supply an empty host.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The true state of a cluster under test: what is lost, what can be repaired, and who writes."""
 
-from __future__ import annotations
-
 import random
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """Loses one or two hosts for good, at a random moment of a run."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """An operator who reads only the status document, and does exactly what it says."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace

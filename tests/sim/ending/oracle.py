@@ -4,8 +4,6 @@ It reads the configuration, and what operators have ordered, but never the daemo
 reason for blocking.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 

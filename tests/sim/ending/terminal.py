@@ -1,7 +1,5 @@
 """Runs a `failoverd` command against a simulated daemon, through the real CLI and API parser."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import shlex

@@ -4,8 +4,6 @@ The operator types only the `repair_steps` of the status. A host that is lost fo
 because the simulator has no `failoverd setup` to install its replacement.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.policy import Mode

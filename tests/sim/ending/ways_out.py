@@ -3,8 +3,6 @@
 Each verdict has the form "KIND, in STATE -- DETAILS", so that a campaign can group them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from failoverd.core.reporting.next_steps import Action

@@ -1,7 +1,5 @@
 """Power cuts, reboots and servers that fail to start."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ A fault names its victim by role ("writer", "a standby"), which is resolved when
 after `lasts` seconds, or when the run's fault period ends.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from dataclasses import dataclass, replace

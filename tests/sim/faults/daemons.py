@@ -1,7 +1,5 @@
 """Faults of a daemon, its journal and its clocks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.sim.faults.fault import Fault, Injector, Stage

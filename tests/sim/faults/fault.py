@@ -1,7 +1,5 @@
 """The description of a fault, and the cluster that it is injected into."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

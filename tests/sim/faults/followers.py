@@ -1,7 +1,5 @@
 """Faults between the leader, its followers and the primary."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.sim.faults.fault import Fault, Injector, Stage

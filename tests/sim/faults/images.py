@@ -1,7 +1,5 @@
 """Hosts that are restored from an earlier image or lose writes, and a busy checkpointer."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 

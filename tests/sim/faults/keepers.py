@@ -1,7 +1,5 @@
 """Faults of the keeper, and losses of WAL that only the keeper can make up for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.sim.faults.fault import Fault, Injector, Stage

@@ -1,7 +1,5 @@
 """Faults between the daemons and the store that holds their lease."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.sim.faults.fault import Fault, Injector, Stage

@@ -1,7 +1,5 @@
 """Faults of the network and of SSH."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.sim.faults.fault import Fault, Injector, Stage

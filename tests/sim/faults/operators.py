@@ -1,7 +1,5 @@
 """Operators' commands, and manual changes that bypass failoverd."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Faults under which a server still commits, but failoverd's own work piles up on it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.sim.faults.fault import Fault, Injector, Stage

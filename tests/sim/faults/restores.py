@@ -1,7 +1,5 @@
 """An operator who restores the first primary from a backup, and then chooses a history."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from failoverd.core.facts.cluster import ControlState

@@ -1,7 +1,5 @@
 """Safeguards that are removed from a host, until setup installs them again (rule 30)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from failoverd.core.facts.cluster import GateState

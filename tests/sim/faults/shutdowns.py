@@ -3,8 +3,6 @@
 The fault's number chooses among the variants of its kind.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Faults of whole sites. The site is that of the fault's victim."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from failoverd.core.state.events import OperatorSwitchover, OperatorVouches

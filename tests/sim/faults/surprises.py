@@ -1,7 +1,5 @@
 """Changes that no probe has seen yet, so that an effect's own checks must notice them."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from dataclasses import replace

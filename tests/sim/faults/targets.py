@@ -1,7 +1,5 @@
 """Faults of redirect targets, and an orderly stop of the daemon."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from failoverd.core.facts.values import Instant

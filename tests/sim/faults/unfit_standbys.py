@@ -1,7 +1,5 @@
 """Lasting defects of a standby that streams normally (rule 38)."""
 
-from __future__ import annotations
-
 from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.model.postgres import Host
 

@@ -1,7 +1,5 @@
 """Changes that give the daemon background work on the hosts. Tests add them to other faults."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.derived import Derived
 from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.model.postgres import Host

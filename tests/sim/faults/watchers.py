@@ -1,7 +1,5 @@
 """Disk images and journals that are put back, and changes that a watcher has to cope with."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import copy
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Checks what the daemon does about a node that someone has promoted by hand (rule 37)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

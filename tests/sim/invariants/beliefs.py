@@ -4,8 +4,6 @@ A second safeguard usually stops a wrong belief before it does harm. These check
 itself, such as a false diagnosis or a probe round that should not have counted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING

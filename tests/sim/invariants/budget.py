@@ -1,7 +1,5 @@
 """Checks that failoverd does not make a struggling server worse, nor replace it (rule 35)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Checks that the promoted standby is eligible, frozen and the most advanced."""
 
-from __future__ import annotations
-
 from collections.abc import Set as AbstractSet
 
 from failoverd.core.facts.values import Epoch, NodeName

@@ -1,7 +1,5 @@
 """Compares the report of each failover with what really happened in the simulated cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from failoverd.core.facts.cluster import Outcome

@@ -4,8 +4,6 @@ It goes only by what the applications were told. A commit counts even if it did 
 receiver, as during a fallback, unless its session or an operator had chosen that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from failoverd.core.facts.values import NodeName

@@ -1,7 +1,5 @@
 """Checks that the dead-man switch's proof is true, and that the lease does no harm (rule 21)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 

@@ -4,8 +4,6 @@ The other invariants excuse what follows from a manual change or a false fence a
 because an effect must still heed what it could see.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

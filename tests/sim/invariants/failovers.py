@@ -1,7 +1,5 @@
 """Checks the conditions for starting a failover and for confirming it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ A primary that a follower can reach must be kept, and a report must not be dated
 probe.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 

@@ -3,8 +3,6 @@
 The other invariants apply to it unchanged, because its proof is that of any switchover.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

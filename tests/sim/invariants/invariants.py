@@ -4,8 +4,6 @@ Nothing here repeats the core's diagnosis or election. It compares what is true 
 did.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import ClusterView

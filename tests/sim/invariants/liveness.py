@@ -1,7 +1,5 @@
 """Says whether a cluster has settled on one confirmed primary, with nothing left undone."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

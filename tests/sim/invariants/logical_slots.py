@@ -1,7 +1,5 @@
 """Checks rule 28: a logical slot that failoverd provides has no gap, and its copy does no harm."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from failoverd.core.facts.logical_slots import SlotOutcome

@@ -1,7 +1,5 @@
 """Compares what a promotion really lost with the reported loss and with the guarantees."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Checks rule 39: planned work keeps the rows of an unlogged table, and a failover names them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from failoverd.core.facts.cluster import ControlState

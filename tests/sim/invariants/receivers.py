@@ -1,7 +1,5 @@
 """Checks synchronous replication and the keeper (rules 5 and 27)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from failoverd.core.facts.cluster import Outcome

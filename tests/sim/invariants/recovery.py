@@ -1,7 +1,5 @@
 """Checks the start gate, restarts and power-offs (rules 19, 20 and 22)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Checks where redirect targets point, and how long they stay closed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

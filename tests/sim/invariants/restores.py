@@ -1,7 +1,5 @@
 """Checks that nothing decides between two histories before the operator does (rule 31)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.sim.model.postgres import Host, Server

@@ -1,7 +1,5 @@
 """Checks rule 38a: a standby that gives wrong results is promoted only by a command naming it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from failoverd.core.facts.values import NodeName

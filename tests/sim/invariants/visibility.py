@@ -1,7 +1,5 @@
 """Records what each daemon could have seen of each node, sampled ten times a second."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Simulated applications that keep committing on any server that accepts writes."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.values import NodeName
 from tests.sim.model.connections import connect_outcome

@@ -4,8 +4,6 @@ The logins of the host program and the watcher follow host_program/probes/probe_
 host_program/watcher/watcher_logins.sh.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

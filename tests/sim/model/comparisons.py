@@ -1,7 +1,5 @@
 """What the readiness checks find when they compare the standbys with the primary (rule 38)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.memory import Memory

@@ -1,7 +1,5 @@
 """The ways in which simulated SSH and SQL connections fail."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import Look, Outcome

@@ -1,7 +1,5 @@
 """A simulated failoverd: the real state machine, effects and journal format, in virtual time."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace

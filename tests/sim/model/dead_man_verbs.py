@@ -1,7 +1,5 @@
 """The simulated verbs of host_program/watcher/dead_man.sh and lease.sh."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

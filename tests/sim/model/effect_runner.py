@@ -9,8 +9,6 @@ No effect is modelled. What is simulated is what lies beyond the daemon:
 - the keeper and redirect targets: keeper_transport.py and targets.py
 """
 
-from __future__ import annotations
-
 import sys
 from dataclasses import replace
 from functools import partial

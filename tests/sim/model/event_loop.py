@@ -4,8 +4,6 @@ The loop stalls and dies with its daemon. The model never runs inside a coroutin
 could catch its exceptions: a coroutine hands work to the kernel, and waits for the result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import itertools

@@ -1,7 +1,5 @@
 """Simulated fence agents and fence commands. `Host.agent` names the kind that a host has."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 

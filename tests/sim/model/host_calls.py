@@ -1,7 +1,5 @@
 """A simulated SSH call, with the ways in which it fails."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import Outcome

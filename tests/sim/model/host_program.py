@@ -4,8 +4,6 @@ It repeats the checks of may_act.sh: the cluster's identity, one action at a tim
 host's clock, and the epoch with its owner. Hosts enforce these, not the daemon.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from dataclasses import replace
 

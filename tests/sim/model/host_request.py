@@ -1,7 +1,5 @@
 """The requests that the simulated host program receives, and its answers."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

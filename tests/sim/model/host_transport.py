@@ -1,7 +1,5 @@
 """Carries the calls of real effects to the simulated host program, and its output back."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Mapping
 from contextvars import ContextVar

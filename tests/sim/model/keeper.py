@@ -4,8 +4,6 @@ It obeys the core's real order. Like the real one, it acknowledges its starting 
 releases commits that it never received.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 

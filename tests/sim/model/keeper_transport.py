@@ -1,7 +1,5 @@
 """Gives real effects the simulated keeper's process and the files in its directory."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 from typing import TYPE_CHECKING

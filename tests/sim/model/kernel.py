@@ -1,7 +1,5 @@
 """A deterministic scheduler for processes that sleep in virtual time."""
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Callable, Generator

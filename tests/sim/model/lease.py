@@ -3,8 +3,6 @@
 The rules for what a lease allows are the production code in core/leadership.py.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from failoverd.core.facts.values import Instant

@@ -1,7 +1,5 @@
 """The processor of a slow host, which all of failoverd's work there has to share."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """A logical slot, its copies on standbys, and a consumer that follows the primary."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 

@@ -6,8 +6,6 @@ from a separate random generator, so that followers do not change the random num
 a run.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any

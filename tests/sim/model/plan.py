@@ -1,7 +1,5 @@
 """Derives a cluster, its settings and its faults from a seed."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """One daemon's polling loop: daemon/polling.py in virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ Positions count records, and `lsn` converts them to bytes. What a server reports
 truth: a standby that was just started does not report WAL that it has not replayed yet.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The simulated verbs of host_program/probes/probe_peer.sh and silence.sh."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.cluster import Outcome
 from tests.sim.model.backends import RESUME_S, probe_login
 from tests.sim.model.connections import connect_outcome

@@ -1,7 +1,5 @@
 """Builds probe reports from the true state of servers and links, as failoverd/probe does."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING

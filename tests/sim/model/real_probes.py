@@ -4,8 +4,6 @@ A round costs several times as much as one of probes.py, which the other runs us
 carries the facts as probes.py builds them, so its parser does not run.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any

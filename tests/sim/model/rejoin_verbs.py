@@ -1,7 +1,5 @@
 """The simulated verbs of host_program/rejoin/rejoin.sh, and the process of rewind_or_copy.sh."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import Guard

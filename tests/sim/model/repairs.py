@@ -1,7 +1,5 @@
 """Simulated operators who repair the cluster, during a run and when its faults end."""
 
-from __future__ import annotations
-
 from failoverd.core.state.states import Watching
 from tests.sim.model.daemon import Daemon
 from tests.sim.model.kernel import Steps

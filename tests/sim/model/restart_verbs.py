@@ -1,7 +1,5 @@
 """The simulated verbs of host_program/watcher/gate.sh, crash_restart.sh and start.sh."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.cluster import GateState, Guard
 from failoverd.core.facts.reserved_names import FROZEN_SLOT
 from failoverd.core.facts.safeguards import Safeguard

@@ -1,7 +1,5 @@
 """Tells the invariants which effect sent a statement or a host call."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

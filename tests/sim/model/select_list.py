@@ -4,8 +4,6 @@ This lets the text of a statement decide what it does: a condition that is remov
 longer checked, and one that is added must be known.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

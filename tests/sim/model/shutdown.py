@@ -4,8 +4,6 @@ The host announces the shutdown and waits while the handover advances. Then syst
 and ends SSH, in either order. It refuses every start from the beginning until the shutdown ends.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from tests.sim.model.kernel import Owner, Steps

@@ -1,7 +1,5 @@
 """Simulated asyncpg connections, on which the real `SqlSession` runs."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

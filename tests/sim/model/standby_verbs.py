@@ -1,7 +1,5 @@
 """The simulated verbs that freeze, thaw, repoint and promote a standby."""
 
-from __future__ import annotations
-
 import base64
 
 from failoverd.config.conninfo import parse_conninfo

@@ -4,8 +4,6 @@ A plain select list is evaluated from EXPRESSIONS. Any other statement needs an 
 or in COMMANDS if it ends in a literal.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ It runs one transaction at a time and has its own clock. Requests and answers ca
 lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Simulated redirect targets, and the daemon's probes of them."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """What the host program reports of one unlogged table (inventory.sh and unlogged_files.sh)."""
 
-from __future__ import annotations
-
 import json
 
 from tests.sim.model.host_request import DONE, NOT_DONE, SILENT, Act, Answer

@@ -4,8 +4,6 @@ They matter here because they take a host's lock and epoch while other effects n
 server never lags, so only the presence of its slots is modelled, and not their positions.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 WAL travels as bytes, in whole pages. As on a real disk, zeros follow the last record.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 

@@ -4,8 +4,6 @@ Its times are those of the simulation, which differ from the host's uptime by a 
 polling while it has nothing to do, it is woken by the events that the real one would notice.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Takes the place of transport/wire.py, which asks the kernel about a TCP connection."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

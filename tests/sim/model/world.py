@@ -1,7 +1,5 @@
 """The true state of the cluster, and how it evolves: starts, replication and promotions."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ tests detect it. A defect in a shell script names its own test. A defect whose t
 counts as undetected.
 """
 
-from __future__ import annotations
-
 from tests.sim.mutations.defect import Mutation
 from tests.sim.mutations.defects_in_budget import BUDGET
 from tests.sim.mutations.defects_in_dead_man_and_targets import DEAD_MAN, LEASES, TARGETS

@@ -1,7 +1,5 @@
 """A planted defect: a text replacement and a description of its effect."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -1,8 +1,6 @@
 # ruff: noqa: E501 - quoted source text cannot be wrapped
 """Planted defects in the limits on the work that is left on a struggling server (rule 35)."""
 
-from __future__ import annotations
-
 from tests.sim.mutations.defect import of
 
 BUDGET = of(

@@ -1,8 +1,6 @@
 # ruff: noqa: E501 - quoted source text cannot be wrapped
 """Planted defects in the dead-man switch, redirects and the lease."""
 
-from __future__ import annotations
-
 from tests.sim.mutations.defect import of
 
 DEAD_MAN = [

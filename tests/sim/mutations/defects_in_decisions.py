@@ -1,8 +1,6 @@
 # ruff: noqa: E501 - quoted source text cannot be wrapped
 """Planted defects in the decision to fail over, in fence proofs and in the election."""
 
-from __future__ import annotations
-
 from tests.sim.mutations.defect import of
 
 DECISION = of(

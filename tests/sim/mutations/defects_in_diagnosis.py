@@ -1,8 +1,6 @@
 # ruff: noqa: E501 - quoted source text cannot be wrapped
 """Planted defects in the daemon's memory, diagnosis and evidence."""
 
-from __future__ import annotations
-
 from tests.sim.mutations.defect import of
 
 MEMORY = of(

@@ -1,8 +1,6 @@
 # ruff: noqa: E501 - quoted source text cannot be wrapped
 """Planted defects in the effects. scenarios/effects.py has the runs that are aimed at them."""
 
-from __future__ import annotations
-
 from tests.sim.mutations.defect import of
 
 _FENCES = of(

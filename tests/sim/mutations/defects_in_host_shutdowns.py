@@ -1,8 +1,6 @@
 # ruff: noqa: E501 - quoted source text cannot be wrapped
 """Planted defects in the handling of a host's shutdown (rule 34)."""
 
-from __future__ import annotations
-
 from tests.sim.mutations.defect import of
 
 HOST_SHUTDOWNS = of(

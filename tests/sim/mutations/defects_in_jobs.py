@@ -1,8 +1,6 @@
 # ruff: noqa: E501 - quoted source text cannot be wrapped
 """Planted defects in guarantees, salvage, daemon restarts, jobs, commands and the journal."""
 
-from __future__ import annotations
-
 from tests.sim.mutations.defect import of
 
 OTHERS = [

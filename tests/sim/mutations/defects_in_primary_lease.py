@@ -1,8 +1,6 @@
 # ruff: noqa: E501 - quoted source text cannot be wrapped
 """Planted defects in the primary's record and lease (rules 19, 20, 21 and 26)."""
 
-from __future__ import annotations
-
 from tests.sim.mutations.defect import of
 
 _STARTS = of(

@@ -1,8 +1,6 @@
 # ruff: noqa: E501 - quoted source text cannot be wrapped
 """Planted defects in the states of a failover and in what is kept between them."""
 
-from __future__ import annotations
-
 from tests.sim.mutations.defect import of
 
 STEP = of(

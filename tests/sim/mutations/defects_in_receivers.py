@@ -4,8 +4,6 @@
 The simulator has a model of the keeper's process, so defects in failoverd/keeper are not here.
 """
 
-from __future__ import annotations
-
 from tests.sim.mutations.defect import of
 
 RECEIVERS = of(

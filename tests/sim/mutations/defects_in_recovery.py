@@ -1,8 +1,6 @@
 # ruff: noqa: E501 - quoted source text cannot be wrapped
 """Planted defects in start gates, restarts, inherited proofs and power-offs (rules 14, 19 to 22)."""
 
-from __future__ import annotations
-
 from tests.sim.mutations.defect import of
 
 RECOVERY = of(

@@ -1,8 +1,6 @@
 # ruff: noqa: E501 - quoted source text cannot be wrapped
 """Planted defects in holds, and in the choice of a history after a restore (rule 31)."""
 
-from __future__ import annotations
-
 from tests.sim.mutations.defect import of
 
 RESTORES = of(

@@ -1,8 +1,6 @@
 # ruff: noqa: E501 - quoted source text cannot be wrapped
 """Planted defects in the shell code that fences and in the watcher, each with its test."""
 
-from __future__ import annotations
-
 from tests.sim.mutations.defect import of
 
 TABLE = "tests/cluster/host_program/test_fencing_requests.py::test_host_program_follows_the_table"

@@ -1,8 +1,6 @@
 # ruff: noqa: E501 - quoted source text cannot be wrapped
 """Planted defects in the handling of a standby that gives wrong results (rule 38)."""
 
-from __future__ import annotations
-
 from tests.sim.mutations.defect import of
 
 UNFIT_STANDBYS = of(

@@ -1,7 +1,5 @@
 """Finds the checks in the effects, so that a new one cannot lack a planted defect unnoticed."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterable, Iterator

@@ -5,8 +5,6 @@ that detected a defect is tried first next time. The command fails if a defect i
 nor explained in not_found.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -3,8 +3,6 @@
 No file is written, so a forked process can take one defect and then be discarded.
 """
 
-from __future__ import annotations
-
 import functools
 import importlib.machinery
 import sys

@@ -4,8 +4,6 @@
 scenario is repeated in small steps, because a fault 50 ms earlier can take a different path.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Scenarios with a dead-man switch or a redirect target."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Runs in which the cluster changes at one step of an effect, which must notice that itself."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.policy import OnCrash

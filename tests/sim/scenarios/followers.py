@@ -1,7 +1,5 @@
 """Scenarios in which followers' reports must, or must not, affect the decision."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 Every run must end with all nodes streaming, without an operator.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import product
 

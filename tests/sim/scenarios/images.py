@@ -1,7 +1,5 @@
 """Runs in which a host is restored from an image, or commits do not wait yet (rules 5 and 23)."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Runs with the keeper or `synchronous: strict` (rules 5 and 27)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Scenarios in which the leader of several daemons dies, stalls or is cut off."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 

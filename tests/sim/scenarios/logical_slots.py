@@ -1,7 +1,5 @@
 """Failovers of a primary with a logical slot, with a second fault at each of their steps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Servers whose logins wait for a lock, and hosts with little of a core left (rule 35)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from tests.sim.faults.catalog import Fault

@@ -1,7 +1,5 @@
 """Planned work and failovers on a primary whose unlogged table has rows (rule 39)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.sim.faults.catalog import Fault

@@ -1,7 +1,5 @@
 """Races between the primary's lease, its watcher and a failover."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Runs in which someone stops, promotes and starts servers beside the daemon (rule 37)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import product
 

@@ -1,7 +1,5 @@
 """Rebuilds and other ways back for a node, with a fault before, during and after them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 

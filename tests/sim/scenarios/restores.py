@@ -1,7 +1,5 @@
 """Point-in-time restores of the primary, with a fault at each step (rule 31)."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Rolling restarts, undisturbed and with a fault at each of their steps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Scenarios in which only one safeguard prevents harm, so that a defect in it is detected."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Primaries that run but cannot commit, and the faults that only look like that (rule 36)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 

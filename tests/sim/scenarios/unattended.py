@@ -1,7 +1,5 @@
 """Outages that a cluster configured by `failoverd setup` must survive without an operator."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from dataclasses import replace

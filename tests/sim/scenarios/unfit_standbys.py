@@ -1,7 +1,5 @@
 """A standby lacks table data, has another collation, or would stay read-only (rule 38)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.sim.faults.catalog import Fault

@@ -1,7 +1,5 @@
 """Commands over TCP require a token, which is only accepted over TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """What a command took or printed is served only to callers who may also send commands."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import aiohttp

@@ -1,7 +1,5 @@
 """Replies to HAProxy agent checks."""
 
-from __future__ import annotations
-
 import asyncio
 
 from failoverd.api.haproxy_agent import serve_agent_checks

@@ -1,7 +1,5 @@
 """The daemon's per-node health check ports, over real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

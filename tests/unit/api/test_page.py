@@ -1,7 +1,5 @@
 """The status page is self-contained, and the event stream loses no events."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

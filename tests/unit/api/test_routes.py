@@ -1,7 +1,5 @@
 """A large or slow metrics scrape does not block the daemon."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

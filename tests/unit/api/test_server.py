@@ -1,7 +1,5 @@
 """The HTTP port cannot use up the file descriptors that monitoring needs."""
 
-from __future__ import annotations
-
 import asyncio
 
 from aiohttp import web

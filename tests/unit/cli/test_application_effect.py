@@ -1,7 +1,5 @@
 """A plan begins with its effect on applications and fits a screen, and a verdict ends the run."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

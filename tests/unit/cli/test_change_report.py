@@ -1,7 +1,5 @@
 """`--json` tells whether a command changed anything, and a repeated command succeeds."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

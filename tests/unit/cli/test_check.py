@@ -1,7 +1,5 @@
 """`failoverd check` checks all clusters concurrently, and prints its results."""
 
-from __future__ import annotations
-
 import json
 from threading import Barrier
 

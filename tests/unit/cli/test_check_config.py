@@ -1,7 +1,5 @@
 """`failoverd check --config-only` judges only the text of the file."""
 
-from __future__ import annotations
-
 import json
 import os
 

@@ -1,7 +1,5 @@
 """The CLI talks to a remote daemon over HTTPS."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

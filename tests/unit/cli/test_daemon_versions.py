@@ -1,7 +1,5 @@
 """The CLI works with the previous release's daemon, and refuses an older one."""
 
-from __future__ import annotations
-
 import json
 import socketserver
 import threading

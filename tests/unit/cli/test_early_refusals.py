@@ -1,7 +1,5 @@
 """A command with an unusable argument is refused before it asks for confirmation."""
 
-from __future__ import annotations
-
 import pytest
 from click.testing import CliRunner
 

@@ -1,7 +1,5 @@
 """A command that follows the daemon outlasts its restart, and ends with the right message."""
 
-from __future__ import annotations
-
 import pytest
 from click.testing import CliRunner
 

@@ -1,7 +1,5 @@
 """The local times of --off-since and --at, around daylight saving changes."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime
 from datetime import time as time_of_day

@@ -1,7 +1,5 @@
 """A daemon that goes away in the middle of a command causes a message, and no traceback."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import socket

@@ -1,7 +1,5 @@
 """Command names, help, and the exit status of commands."""
 
-from __future__ import annotations
-
 import ast
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`failoverd maintenance on NODE` reports when the node may be stopped."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A step succeeds if failoverd has reached its goal first. Any other refusal stays one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -3,8 +3,6 @@
 Each case gives a situation, a question, the command to read, and text that its output must have.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from functools import cache

@@ -1,7 +1,5 @@
 """Commands that pause a cluster say when commits will wait, and what work continues."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

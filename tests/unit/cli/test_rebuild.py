@@ -1,7 +1,5 @@
 """Invalid options of `failoverd rebuild` are rejected by the command line and by the API."""
 
-from __future__ import annotations
-
 import pytest
 from click.testing import CliRunner
 from pydantic import ValidationError

@@ -1,7 +1,5 @@
 """`failoverd relax` allows asynchronous commits, and only for a limited time."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What `failoverd adopt` prints after a restore."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import click

@@ -1,7 +1,5 @@
 """What keeps `failoverd restart --reboot` from rebooting a host, or from going on to the next."""
 
-from __future__ import annotations
-
 import subprocess
 from types import SimpleNamespace
 

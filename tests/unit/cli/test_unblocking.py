@@ -1,7 +1,5 @@
 """For every blocked state, `failoverd status` shows a command that unblocks it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """`report` and `failover` wait briefly for the new primary to name the emptied tables."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """`pause` and `resume` succeed only once their effects are seen."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.core.state.effects import DisarmDeadMan, SetSynchronous

@@ -4,8 +4,6 @@ The output is in waiting.txt. After adding a row or rewording a message, rewrite
 `python -m tests.unit.cli.test_waiting`, and review the difference.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

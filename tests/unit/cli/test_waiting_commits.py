@@ -1,7 +1,5 @@
 """`reload` and `status` tell from the configuration that commits wait or will wait."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """`status --watch` fits its terminal, and prints only changes when piped."""
 
-from __future__ import annotations
-
 import re
 
 from failoverd.cli import watch

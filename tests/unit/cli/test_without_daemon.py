@@ -1,7 +1,5 @@
 """What the commands print when no daemon is running."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The daemon remembers which secret each server last accepted."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.config.accepted_secrets import (

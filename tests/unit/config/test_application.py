@@ -1,7 +1,5 @@
 """The `application` section and its connection string."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from urllib.parse import quote

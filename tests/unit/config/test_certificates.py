@@ -1,7 +1,5 @@
 """Certificates renewed on disk apply to the next connection, and their expiry is reported."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An unprivileged user can run a daemon, and only one daemon per machine watches a cluster."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

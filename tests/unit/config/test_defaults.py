@@ -1,7 +1,5 @@
 """The defaults recover without an operator, and permit no loss that the earlier ones did not."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Discovered server settings fill in only what the configuration omits."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

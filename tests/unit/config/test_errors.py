@@ -1,7 +1,5 @@
 """Configuration errors give their location and what to write instead."""
 
-from __future__ import annotations
-
 import os
 import struct
 import tempfile

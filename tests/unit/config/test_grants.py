@@ -1,7 +1,5 @@
 """`failoverd grants` prints a valid SCRAM verifier and never the password."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 

@@ -1,7 +1,5 @@
 """YAML merge keys (`<<`) in the configuration."""
 
-from __future__ import annotations
-
 import random
 from collections import ChainMap
 

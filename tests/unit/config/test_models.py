@@ -1,7 +1,5 @@
 """Configured values reach the cluster settings, the node settings and the policy."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

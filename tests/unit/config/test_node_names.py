@@ -1,7 +1,5 @@
 """Node names with capitals and dots."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.config.load import load

@@ -1,7 +1,5 @@
 """The `readers` section of a redirect target: its defaults, and conflicts with writes."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.config.load import load

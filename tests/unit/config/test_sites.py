@@ -1,7 +1,5 @@
 """The keys that refer to sites must agree with each other."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.config.load import ConfigurationErrors, load

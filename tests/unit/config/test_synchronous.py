@@ -1,7 +1,5 @@
 """`synchronous: strict` and `keeper` are refused where they could not work."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.config_errors import told

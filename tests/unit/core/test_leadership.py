@@ -1,7 +1,5 @@
 """Which daemon may act, for how long, and which requests a host refuses."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

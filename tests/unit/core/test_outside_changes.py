@@ -1,7 +1,5 @@
 """An operator or another daemon changes the cluster while this daemon is down or running."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

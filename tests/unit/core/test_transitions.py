@@ -1,7 +1,5 @@
 """The state transitions of a failover, step by step."""
 
-from __future__ import annotations
-
 import typing
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The blocked state: what it reports, and what ends it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

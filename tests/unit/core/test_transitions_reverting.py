@@ -1,7 +1,5 @@
 """A failover that cannot complete undoes its changes."""
 
-from __future__ import annotations
-
 from failoverd.core.facts.cluster import ControlState
 from failoverd.core.facts.evidence import WalEnd
 from failoverd.core.facts.values import Lsn, Timeline

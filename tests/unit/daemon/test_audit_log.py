@@ -1,7 +1,5 @@
 """The audit log records each operator command, who sent it, and whether it was refused."""
 
-from __future__ import annotations
-
 import json
 import stat
 

@@ -1,7 +1,5 @@
 """Which replication is in effect, given the configuration, the stored state and the servers."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sqlite3

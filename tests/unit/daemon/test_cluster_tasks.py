@@ -1,7 +1,5 @@
 """A daemon starts its clusters at staggered times and stops each one independently."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """Renewals of the dead-man switch: their route, their timestamps, and loss of the switch."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

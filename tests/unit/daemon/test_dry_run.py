@@ -1,7 +1,5 @@
 """A dry run describes the steps of a failover without performing them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The runner's own timeout never cuts a configured one short."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

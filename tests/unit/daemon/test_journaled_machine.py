@@ -1,7 +1,5 @@
 """Which of the actions that the state machine requests are started, and how often."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.evidence import Evidence, Frozen, WalEnd

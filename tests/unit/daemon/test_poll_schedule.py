@@ -1,7 +1,5 @@
 """How often each kind of probe runs."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """When probe reports are passed on for a decision."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from dataclasses import replace

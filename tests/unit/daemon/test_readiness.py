@@ -1,7 +1,5 @@
 """The readiness monitor survives broken checks and discards outdated results."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A node's trial runs (rehearsals) are rare, unless the cluster changed or the last one failed."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from failoverd import clock

@@ -1,7 +1,5 @@
 """Daemon startup: imports, error messages and file ownership."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The daemon notices a removed setting, whether it is reloaded, restarted or takes over."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

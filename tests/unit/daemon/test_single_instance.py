@@ -1,7 +1,5 @@
 """Only one daemon on a machine may manage a cluster. A clone is a different cluster."""
 
-from __future__ import annotations
-
 import uuid
 
 import pytest

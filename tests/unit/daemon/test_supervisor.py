@@ -1,7 +1,5 @@
 """Reloading the configuration, and detecting changes that have not been reloaded."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from dataclasses import replace

@@ -4,8 +4,6 @@ A callback that is assigned later hides a dependency from the import rules, and 
 that the assignment was forgotten.
 """
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

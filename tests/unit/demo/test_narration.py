@@ -1,7 +1,5 @@
 """Which of the daemon's log lines the demo prints."""
 
-from __future__ import annotations
-
 import json
 
 from failoverd.daemon.monitored_cluster import READINESS

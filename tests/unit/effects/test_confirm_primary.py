@@ -1,7 +1,5 @@
 """Reading the switch point and the server log after a promotion."""
 
-from __future__ import annotations
-
 import base64
 from types import SimpleNamespace
 

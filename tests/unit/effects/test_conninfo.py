@@ -1,7 +1,5 @@
 """Repointing a conninfo changes its host and port, and keeps every other option."""
 
-from __future__ import annotations
-
 import ctypes
 import itertools
 

@@ -1,7 +1,5 @@
 """A slow host that takes long to disarm its dead-man switch is not reported as a failure."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """When the dead-man switch proves a fence (rule 21), with scripted nodes and a simulated clock."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field, replace
 

@@ -1,7 +1,5 @@
 """The order and timing of the fencing methods, and the advice for fencing by hand."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Reading standby settings ahead of a failover."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The keeper's WAL is sent in the formats that the host verb `wal_receive` unpacks and verifies."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Trial logins keep secrets off command lines, and any reply from a host is parsed safely."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest

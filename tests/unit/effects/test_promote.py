@@ -1,7 +1,5 @@
 """How the replies and errors of a promotion request are interpreted."""
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ClusterView, Look, Outcome
 from failoverd.core.facts.evidence import CommandRun

@@ -1,7 +1,5 @@
 """The result of a rejoin says what was kept of the node's old data."""
 
-from __future__ import annotations
-
 from failoverd.effects.rejoin import rejoin_text
 
 

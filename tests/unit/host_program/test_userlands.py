@@ -1,7 +1,5 @@
 """The host program copes with, or reports, the utilities of BusyBox, uutils and CentOS 7."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

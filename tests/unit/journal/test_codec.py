@@ -1,7 +1,5 @@
 """Journaled values survive a round trip, and malformed records are rejected."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 

@@ -1,7 +1,5 @@
 """After an upgrade, the previous release can start again from the copy of its journal."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import subprocess

@@ -1,7 +1,5 @@
 """Only a cluster that an earlier release has monitored keeps its unverified logins."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 

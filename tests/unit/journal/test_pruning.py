@@ -1,7 +1,5 @@
 """A large journal opens quickly, stays within its size limit, and survives damage."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from contextlib import closing, contextmanager

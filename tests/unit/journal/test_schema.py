@@ -1,7 +1,5 @@
 """Journals of every version can be read. Damage and lack of space are reported clearly."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import shutil

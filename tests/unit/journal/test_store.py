@@ -1,7 +1,5 @@
 """Appended records are durable, and a failed append is reported to the caller."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Alert rules and the dashboard query only metrics that exist, and each alert has a runbook."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

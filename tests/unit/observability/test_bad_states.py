@@ -1,7 +1,5 @@
 """A bad state is visible in the headline, the table, the page and the metrics."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

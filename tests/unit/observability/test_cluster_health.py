@@ -1,7 +1,5 @@
 """The metrics judge the latest step, the status the present, and neither trusts old checks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import GateState

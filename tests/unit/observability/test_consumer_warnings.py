@@ -1,7 +1,5 @@
 """Plans that replace a node's data name the backup servers that stream from it."""
 
-from __future__ import annotations
-
 from failoverd.core.diagnosis.consumer_slots import RETAINING_SLOT
 from failoverd.core.facts.cluster import GateState, Slot
 from failoverd.observability.consumer_warnings import lost_slot_warnings

@@ -1,7 +1,5 @@
 """Coverage, restarts and start gates in the status, history, metrics and notifications."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """`status`, `history` and `report` agree with what the clients of the default cluster have seen."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Output from servers, hosts and operators' programs is escaped wherever it is displayed."""
 
-from __future__ import annotations
-
 import os
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Journaled decisions can be replayed and explained."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A report uses the latest result of each verification of the new primary."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The first two lines of `failoverd status` give the situation and the forecast."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

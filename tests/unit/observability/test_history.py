@@ -1,7 +1,5 @@
 """Failovers and false alarms in the journal can be listed, read and written as reports."""
 
-from __future__ import annotations
-
 import json
 
 from failoverd.core.reporting.step_incident import incident_of_step

@@ -1,7 +1,5 @@
 """An incident report shows what was observed, what was done, and what is left to do."""
 
-from __future__ import annotations
-
 import json
 import stat
 from dataclasses import replace

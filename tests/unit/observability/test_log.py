@@ -1,7 +1,5 @@
 """Logging never blocks the daemon, and dropped lines are counted and reported."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """Metrics are accurate, documented, and present from startup."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from dataclasses import replace

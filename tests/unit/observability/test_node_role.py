@@ -1,7 +1,5 @@
 """The metrics, the status and the diagram show two primaries only if there may be two."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 
 from failoverd.api.topology import topology

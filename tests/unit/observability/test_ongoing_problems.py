@@ -1,7 +1,5 @@
 """A standby's lag in seconds counts only the time for which it may have been behind."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.core.state.events import Observed

@@ -1,7 +1,5 @@
 """An outage is one figure, or a range if failoverd was not watching."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Each row of the table of problems has an example, a line in the manual, and an alert."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple

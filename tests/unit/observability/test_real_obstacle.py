@@ -1,7 +1,5 @@
 """The status blames a rate limit only if ending it would allow the failover."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.policy import CooldownMode

@@ -1,7 +1,5 @@
 """What `status` says while a host is shut down, or is lost in the middle of a restart."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import GateState, Outcome

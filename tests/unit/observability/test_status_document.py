@@ -1,7 +1,5 @@
 """The status document describes the cluster and contains no secrets."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

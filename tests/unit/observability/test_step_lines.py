@@ -1,7 +1,5 @@
 """The text, the page, the log and the notifications only render the obstacle and the steps."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Status, page, notifications and metrics describe `synchronous: strict` and the keeper."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """All is well only if it is seen to be, and every output gives the same verdict."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Until all is well, the status has a step that works, or says what failoverd is doing."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

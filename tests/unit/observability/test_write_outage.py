@@ -1,7 +1,5 @@
 """One rule decides that writes are down, in every state and mode."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Commits are counted from poll to poll, and an early test follows when they may have stopped."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

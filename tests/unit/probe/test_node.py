@@ -1,7 +1,5 @@
 """A probe does not wait twice for a silent host, and finds a primary whose name is gone."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A tablespace that takes no writes fails the write check, but only while nothing commits."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from dataclasses import replace

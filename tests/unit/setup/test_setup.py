@@ -1,7 +1,5 @@
 """`failoverd setup` derives a configuration and steps from the inspected hosts."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

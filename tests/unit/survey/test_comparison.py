@@ -1,7 +1,5 @@
 """The daemon compares the nodes again only after a change, or after an hour."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd import clock

@@ -1,7 +1,5 @@
 """A timeout keeps the last completed result, but only while that result still applies."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

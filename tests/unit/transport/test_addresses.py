@@ -1,7 +1,5 @@
 """Names resolve in the event loop, and different spellings of an address identify one node."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Slow answers lower the rate of probes, and a host runs one call of each lane at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

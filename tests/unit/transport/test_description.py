@@ -1,7 +1,5 @@
 """A host's description of its server is parsed from any reply, and its values are normalized."""
 
-from __future__ import annotations
-
 import json
 import random
 

@@ -3,8 +3,6 @@
 A malformed reply is never mistaken for an empty list.
 """
 
-from __future__ import annotations
-
 import json
 
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """Operator-supplied programs always end in time, and their output is safe to display."""
 
-from __future__ import annotations
-
 import sys
 import tracemalloc
 

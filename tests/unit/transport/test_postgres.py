@@ -1,7 +1,5 @@
 """TLS for SQL connections: a server with a wrong certificate never receives credentials."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import ssl

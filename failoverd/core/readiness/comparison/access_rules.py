@@ -10,8 +10,6 @@ only itself, and causes a warning if it would do harm by matching more. Source: 
 documentation, "The pg_hba.conf File".
 """
 
-from __future__ import annotations
-
 import difflib
 import ipaddress
 import re

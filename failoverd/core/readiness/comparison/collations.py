@@ -4,8 +4,6 @@ Only the collations that the databases use count. Where those could not be liste
 the libraries decide. Source: PostgreSQL documentation, "ALTER COLLATION", Notes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from failoverd.core.diagnosis.memory import Memory

@@ -1,7 +1,5 @@
 """Compare a standby with the primary in everything that physical replication does not copy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.core.readiness.comparison.access_rules import (

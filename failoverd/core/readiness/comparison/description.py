@@ -4,8 +4,6 @@ A part that is None could not be collected. A description holds no secrets: a va
 one is replaced by its hash when it is parsed.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass, field

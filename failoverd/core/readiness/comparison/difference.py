@@ -1,7 +1,5 @@
 """Define the result of comparing a standby with the primary."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Compare the files that a server needs on its host, such as libraries, locales and TLS files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.core.readiness.comparison.description import Certificate, Pair, Resource

@@ -1,7 +1,5 @@
 """Compare the resource limits of two postmasters and of their systemd units."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.core.readiness.comparison.description import Pair

@@ -1,7 +1,5 @@
 """Describe the tables and indexes of which a server lacks pages that it should have replayed."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 

@@ -4,8 +4,6 @@ Every setting is compared. These tables list only the settings that are expected
 those whose difference is a warning or a failure. Any other difference is merely mentioned.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Compare every setting of two servers: the running value, and the value after a restart."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from failoverd.core.facts.values import NodeName

@@ -5,8 +5,6 @@ resolves a host name that the catalog names. The primary's answer is the expecte
 need no rules of their own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from failoverd.core.readiness.comparison import collations

@@ -1,7 +1,5 @@
 """The host program keeps one login in flight on a server whose logins hang (rule 35)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

@@ -1,7 +1,5 @@
 """A running server and the files of the stopped one agree on which unlogged relations hold data."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

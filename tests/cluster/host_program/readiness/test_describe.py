@@ -1,7 +1,5 @@
 """The host program describes real servers well enough to find each kind of difference."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The host program finds the data that replication does not carry, in every database."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind

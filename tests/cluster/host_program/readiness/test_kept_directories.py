@@ -1,7 +1,5 @@
 """The readiness probe lists the old data that rejoins and rebuilds have kept."""
 
-from __future__ import annotations
-
 from failoverd import clock
 from failoverd.survey.probes import look_at_host_readiness
 from tests.cluster.harness import servers

@@ -1,7 +1,5 @@
 """The readiness probe runs PostgreSQL's programs for their versions only if they have changed."""
 
-from __future__ import annotations
-
 from failoverd import clock
 from failoverd.survey.probes import look_at_host_readiness
 from tests.cluster.harness import servers

@@ -1,7 +1,5 @@
 """Setup makes a real server load the rules that a template has written."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.demo import postgres

@@ -1,7 +1,5 @@
 """The host's health check responder, against real servers and with its unprivileged role."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

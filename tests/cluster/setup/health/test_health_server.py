@@ -1,7 +1,5 @@
 """The resident responder repeats the script's answers, but only while their facts hold."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

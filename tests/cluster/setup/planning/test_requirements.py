@@ -1,7 +1,5 @@
 """What `setup` and `add` find out about a real server and about a new host."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.demo import postgres

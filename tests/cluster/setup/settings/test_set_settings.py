@@ -1,7 +1,5 @@
 """`failoverd set`, and the refusals of `failoverd restart`, on real servers with a daemon."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import json

@@ -1,7 +1,5 @@
 """Setup's steps turn on TLS and make a standby verify its upstream, on real servers."""
 
-from __future__ import annotations
-
 import subprocess
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """`remove` stops the node's server, and no other process."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

@@ -1,7 +1,5 @@
 """The undo of the start gate removes the dead-man switch's markers from a real server."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.config.models import Postgres

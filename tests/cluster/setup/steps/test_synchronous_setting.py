@@ -1,7 +1,5 @@
 """`setup --undo` clears failoverd's `synchronous_standby_names` on a real server."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.demo import postgres

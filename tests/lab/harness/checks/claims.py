@@ -4,8 +4,6 @@ This runs at the end of every lab test, which may have changed anything since a 
 Each claim is therefore compared only if the truth can still be established.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

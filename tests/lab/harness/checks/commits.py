@@ -3,8 +3,6 @@
 CI never retries a failure whose message says "two primaries" or "lost commits".
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Replay every decision that a lab test's daemons journaled, and verify that it is the same."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from failoverd.journal.errors import JournalError

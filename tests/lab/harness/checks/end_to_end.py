@@ -1,7 +1,5 @@
 """Reads what failoverd reports about connections from the application's side."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Compares the figures and node names in incident reports with the records of the lab's clients."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterator, Sequence

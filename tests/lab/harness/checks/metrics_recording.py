@@ -4,8 +4,6 @@ Alerts wait for minutes, but a cluster settles within seconds. A recording there
 moments at which the cluster had settled, and a replay stays at each of them for a longer time.
 """
 
-from __future__ import annotations
-
 import bisect
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Collect the daemon's notifications in a file."""
 
-from __future__ import annotations
-
 import json
 
 from tests.lab.harness.lab import Lab

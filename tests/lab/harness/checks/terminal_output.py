@@ -1,7 +1,5 @@
 """Measures a command's output as an operator's terminal shows it."""
 
-from __future__ import annotations
-
 import math
 import re
 

@@ -1,7 +1,5 @@
 """The check that ends every lab test accepts a true report and rejects each false claim."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

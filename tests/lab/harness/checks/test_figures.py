@@ -1,7 +1,5 @@
 """The comparison of reports with the clients' records finds each false figure. It needs no lab."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.clock import iso_time

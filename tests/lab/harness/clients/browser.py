@@ -3,8 +3,6 @@
 Source: W3C, "WebDriver". chromedriver serves that protocol over HTTP on loopback.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Direct calls to a host's dead-man switch."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

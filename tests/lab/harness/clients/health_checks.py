@@ -1,7 +1,5 @@
 """Clients of the health checks: a plain one, and HAProxy as it is configured for Patroni."""
 
-from __future__ import annotations
-
 import csv
 import json
 import re

@@ -1,7 +1,5 @@
 """Runs the lab's client, and checks that the database kept the commits that it acknowledged."""
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import json

@@ -1,7 +1,5 @@
 """A steady pgbench load on a booted cluster."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import threading

@@ -4,8 +4,6 @@ The application is on the majority side of every partition. The second client is
 it also reaches an isolated primary, and any old primary that comes back.
 """
 
-from __future__ import annotations
-
 import bisect
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """A cluster that feeds Debezium through HAProxy while transactions overlap."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

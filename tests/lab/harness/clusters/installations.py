@@ -8,8 +8,6 @@ failoverd on a user's machine. A failing installation is reduced by resetting it
 default one by one, and the smallest one that still fails is reported. This requires root.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import functools

@@ -6,8 +6,6 @@ cluster.wait_until_recovered()
 cluster.assert_never_two_primaries()
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

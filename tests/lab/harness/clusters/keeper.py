@@ -1,7 +1,5 @@
 """A pair whose commits wait for the standby or the keeper, and faults that concern the keeper."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Any

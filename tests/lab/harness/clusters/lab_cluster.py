@@ -7,8 +7,6 @@ There are two builders, and the other modules of this folder are variants of the
   reboots and anything else that involves systemd.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar
 

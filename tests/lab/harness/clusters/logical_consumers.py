@@ -1,7 +1,5 @@
 """A cluster that feeds a subscriber and pg_recvlogical while transactions overlap."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Any

@@ -8,8 +8,6 @@ The data is built once and cached as a disk image, which every server starts fro
 reduced scale unless LAB_SCALE is `full`, which needs 12 GB of memory.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import pwd

@@ -1,7 +1,5 @@
 """The starting point of most lab tests: two servers, the daemon and a writing application."""
 
-from __future__ import annotations
-
 import itertools
 import signal
 from collections.abc import Callable

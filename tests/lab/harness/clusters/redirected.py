@@ -1,7 +1,5 @@
 """An application that connects through a redirect target instead of directly to the servers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

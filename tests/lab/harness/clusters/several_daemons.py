@@ -1,7 +1,5 @@
 """Three daemons and a three-member etcd that manage one cluster with a writing application."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from collections.abc import Callable, Mapping, Sequence

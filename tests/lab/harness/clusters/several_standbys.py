@@ -1,7 +1,5 @@
 """Watch a cluster with several standbys and wait for them to follow a new primary."""
 
-from __future__ import annotations
-
 from tests.lab.harness.clusters.quick import wait_until_it_would_work
 from tests.lab.harness.lab import Lab, make_synchronous
 

@@ -1,7 +1,5 @@
 """Booted clusters whose sites are 40 ms apart. The clients are in the site east."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

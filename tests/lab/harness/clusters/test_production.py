@@ -1,7 +1,5 @@
 """The production-like cluster has what it promises, and its backups notice a gap."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.harness.clusters.production import Production

@@ -1,7 +1,5 @@
 """A cluster with replication credentials, so that failoverd can switch over and rejoin nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -10,8 +10,6 @@ A gate is a directory with these files:
 - `log` has one line for each call that reached the gate.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

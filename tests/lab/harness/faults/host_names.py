@@ -1,7 +1,5 @@
 """Host names for a booted cluster, which can be deleted as a private name service does."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from tests.lab.harness.clusters.booted import BootedCluster

@@ -1,7 +1,5 @@
 """Intercept a running daemon's writes to its journal with strace."""
 
-from __future__ import annotations
-
 from failoverd.journal.reader import FILE_NAME
 from tests.lab.harness.hosts.monitor import STATE_DIR, Monitor
 

@@ -1,7 +1,5 @@
 """Records and summarizes the results of the kill-at-every-step campaign."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections import Counter

@@ -1,7 +1,5 @@
 """Kill the daemon at a chosen point of a procedure, and verify the cluster afterwards."""
 
-from __future__ import annotations
-
 import enum
 import json
 import os

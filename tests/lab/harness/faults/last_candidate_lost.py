@@ -1,7 +1,5 @@
 """A scenario in which the last candidate is lost during a fence, so the failover reverts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.lab.harness.clusters.quick import QuickCluster

@@ -1,7 +1,5 @@
 """One-to-one NAT, as in a cloud: hosts reach and see each other by addresses on no interface."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tests.lab.harness.hosts.host import Host

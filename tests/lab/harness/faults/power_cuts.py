@@ -5,8 +5,6 @@ Every durable change on a host passes two such points: one before its rename, an
 the regular expression `EVERY_STEP_POINTS`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Kill the daemon many times during one run of a procedure, and start it again each time."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -4,8 +4,6 @@ Either `failoverd check` warns of the difference by name, or the failover and th
 session must work in spite of it. A line that merely notes the difference does not count.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

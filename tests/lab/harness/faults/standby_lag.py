@@ -1,7 +1,5 @@
 """Make standbys lag behind acknowledged commits, and measure how much WAL is really lost."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

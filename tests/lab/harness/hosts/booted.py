@@ -3,8 +3,6 @@
 It boots into a dedicated target, so that the other services of that root are not started.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Debian root directories for hosts that boot, built by debootstrap and cached between runs."""
 
-from __future__ import annotations
-
 import pwd
 import shutil
 from pathlib import Path

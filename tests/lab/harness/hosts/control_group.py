@@ -1,7 +1,5 @@
 """The cgroups of a booted host, which limit its CPU, memory and disks under cgroup v1 or v2."""
 
-from __future__ import annotations
-
 import contextlib
 import unittest
 from collections.abc import Iterable

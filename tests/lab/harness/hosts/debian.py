@@ -1,7 +1,5 @@
 """Servers laid out by Debian's postgresql-common, with pg_ctlcluster and settings in /etc."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from tests.lab.harness.hosts.server import DATA_DIR, DatabaseHost

@@ -1,7 +1,5 @@
 """Booted hosts that run Debian 13, with its systemd, its sshd and PostgreSQL 17."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

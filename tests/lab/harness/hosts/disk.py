@@ -1,7 +1,5 @@
 """A host's disk: a file system on a loop device, which loses unsynced writes in a power cut."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

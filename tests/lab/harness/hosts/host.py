@@ -4,8 +4,6 @@ failoverd can reach a host only over the network. The harness also inspects it f
 entering its namespaces and by finding its processes in the machine's /proc.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -5,8 +5,6 @@ version that no release has uses this machine's system with programs from conda-
 seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import shutil

@@ -1,7 +1,5 @@
 """The host that runs failoverd. It has only the addresses, SSH key and password of the others."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -7,8 +7,6 @@ The packages are only downloaded on this machine. The host's own dpkg installs t
 services, apt hooks and firewall rules exist only in the host's overlay and network namespace.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

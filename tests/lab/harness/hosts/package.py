@@ -1,7 +1,5 @@
 """Builds the release artifacts from the checkout, and provides hosts to install them on."""
 
-from __future__ import annotations
-
 import functools
 import os
 import subprocess

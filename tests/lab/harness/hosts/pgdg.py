@@ -3,8 +3,6 @@
 The programs are Debian 11's, which like PGDG's are built to notify systemd.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Mapping

@@ -12,8 +12,6 @@ A host runs D-Bus and systemd-logind, so an SSH connection is in a session scope
 ends, and PAM refuses logins other than root's once a shutdown is scheduled.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

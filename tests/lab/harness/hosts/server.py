@@ -1,7 +1,5 @@
 """A lab host that runs the distribution's PostgreSQL 15 as `postgres`, and a real sshd."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

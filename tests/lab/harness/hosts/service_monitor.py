@@ -1,7 +1,5 @@
 """A monitor host on which a real systemd runs failoverd from the shipped unit."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

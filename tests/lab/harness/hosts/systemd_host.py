@@ -1,7 +1,5 @@
 """A database host that runs a real systemd, for testing units, restarts and reboots."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import ClassVar
 

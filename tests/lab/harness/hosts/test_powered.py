@@ -1,7 +1,5 @@
 """A powered host is as harsh as a real one: it loses unsynced writes, and its limits bind."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

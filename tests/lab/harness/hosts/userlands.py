@@ -4,8 +4,6 @@ Real programs are used where Debian or conda-forge has them. The rest are the st
 of which imitates one known difference.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A cluster that starts as one server, next to hosts that have only PostgreSQL's packages."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

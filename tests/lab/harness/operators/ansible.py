@@ -4,8 +4,6 @@ Every host has a user `deploy` with sudo. The only administrator's key is in the
 agent, and the secrets are in an encrypted vault.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import os

@@ -1,7 +1,5 @@
 """Run `failoverd check` on the lab's monitor and read its results."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

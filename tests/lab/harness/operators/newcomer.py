@@ -1,7 +1,5 @@
 """Simulates a first-time user who has two new hosts, root access to them and the README."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Callable

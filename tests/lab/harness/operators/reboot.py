@@ -1,7 +1,5 @@
 """Run `failoverd restart --reboot` on hosts that really boot, behind PgBouncer."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Helpers for tests that copy a node: empty hosts, small disks and the rebuild command."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from pathlib import Path

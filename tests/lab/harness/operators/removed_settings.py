@@ -1,7 +1,5 @@
 """Remove settings from the configuration, and paste the commands that failoverd prints."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Replaces a lost host with an empty one of the same name and address."""
 
-from __future__ import annotations
-
 import itertools
 import shutil
 

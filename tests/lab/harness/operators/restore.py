@@ -1,7 +1,5 @@
 """A mistake on the primary, and the backups from which an operator undoes it."""
 
-from __future__ import annotations
-
 import os
 from time import sleep
 

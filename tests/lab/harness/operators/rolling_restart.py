@@ -1,7 +1,5 @@
 """Helpers for tests of `failoverd restart`."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 from collections.abc import Iterable

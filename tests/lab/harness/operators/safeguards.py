@@ -1,7 +1,5 @@
 """Observes the start gate and the dead-man switch on booted hosts, and acts as their operator."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

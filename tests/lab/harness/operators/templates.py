@@ -1,7 +1,5 @@
 """A team whose templates own config.yaml and pg_hba.conf, and who change them only as told."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any

@@ -7,8 +7,6 @@ times. An id whose outcome is unknown is not reused. It runs as a separate progr
 nothing from the tests or the product.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools

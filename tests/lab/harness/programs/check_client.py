@@ -6,8 +6,6 @@ A rate of 0 sends as fast as possible. The status is 0 if there was no answer. I
 for the number of the check. This runs as a standalone program.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

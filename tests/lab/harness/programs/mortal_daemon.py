@@ -8,8 +8,6 @@ further each time. One run of a procedure thus covers all of its writes. Until F
 daemon is not killed.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -5,8 +5,6 @@ line for each reply of a primary, until standard input is closed. It runs as a s
 imports nothing from the tests or the product.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -5,8 +5,6 @@ addresses. Each session updates a row every ten seconds, and reconnects then if 
 program runs until standard input is closed, and imports nothing from the tests or the product.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -4,8 +4,6 @@ It runs in the monitor's network namespace, whose packet filter redirects the da
 to it. It uses only the standard library. See faults/call_gates.py for the files of a gate.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -4,8 +4,6 @@ Everything listens on loopback. Time passes `SPEED` times faster: every duration
 is divided by that, and recordings are replayed that much faster.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

@@ -1,7 +1,5 @@
 """A pgBackRest archive on shared storage, and a backup server that streams WAL through a slot."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Collection, Sequence
 from typing import Self

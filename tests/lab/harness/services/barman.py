@@ -1,7 +1,5 @@
 """A host with Debian's Barman, which streams WAL from whichever server is the primary."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Sequence
 from typing import Self

@@ -4,8 +4,6 @@ Power off kills all of the host's processes and disconnects its network. Power o
 starts sshd, but not PostgreSQL.
 """
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from pathlib import Path

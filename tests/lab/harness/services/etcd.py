@@ -1,7 +1,5 @@
 """An etcd cluster for the lab, with each member on its own host, and its faults."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

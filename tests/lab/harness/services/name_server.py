@@ -1,7 +1,5 @@
 """The distribution's BIND on a separate lab host, with a zone that failoverd may update."""
 
-from __future__ import annotations
-
 import signal
 
 from tests.lab.harness.hosts.host import Host, signal_all, wait_until_listening

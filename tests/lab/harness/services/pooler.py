@@ -1,7 +1,5 @@
 """The distribution's PgBouncer on a separate lab host, in front of the servers."""
 
-from __future__ import annotations
-
 import itertools
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A real Prometheus that scrapes the daemon and evaluates the shipped alert rules."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

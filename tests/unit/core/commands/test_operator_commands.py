@@ -1,7 +1,5 @@
 """Operator commands, and the conditions under which they are refused."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

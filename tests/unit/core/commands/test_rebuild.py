@@ -1,7 +1,5 @@
 """When `failoverd rebuild` is refused, and what follows from its results."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

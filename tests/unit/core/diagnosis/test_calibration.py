@@ -1,7 +1,5 @@
 """When a host probe that finds no server is trusted."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A primary that cannot commit is replaced whatever the cause, except for a short list."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

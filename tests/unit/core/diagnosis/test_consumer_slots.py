@@ -1,7 +1,5 @@
 """The status names a backup server's slot from a change of primary until it streams again."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

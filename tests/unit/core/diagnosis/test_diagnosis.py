@@ -1,7 +1,5 @@
 """The diagnosis of the primary for each combination of probe results."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What the daemon remembers from one probe round to the next."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Reports from other daemons affect the diagnosis, and a follower makes no decisions."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

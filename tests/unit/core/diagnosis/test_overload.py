@@ -1,7 +1,5 @@
 """An overloaded primary gets more time than a hung one, unless its host is lost."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

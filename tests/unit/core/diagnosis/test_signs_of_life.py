@@ -1,7 +1,5 @@
 """What counts as a failed round of probes, and what as a sign of the primary's life."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.observation import observe

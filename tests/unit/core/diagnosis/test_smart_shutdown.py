@@ -1,7 +1,5 @@
 """A smart shutdown, which answers failoverd's open session while it refuses every new one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.diagnosis.outage import accepts_no_writes

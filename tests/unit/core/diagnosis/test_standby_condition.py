@@ -1,7 +1,5 @@
 """What the status, the verdict, `check` and the health checks say in each standby condition."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A primary that is slow, or whose logins wait for a lock, is not taken for a failed one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The evidence that starts a failover, and the evidence that does not."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

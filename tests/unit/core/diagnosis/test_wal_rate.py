@@ -1,7 +1,5 @@
 """The peak WAL rate decays, is journaled rarely, and is not underestimated after a restart."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import replace
 

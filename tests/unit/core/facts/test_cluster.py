@@ -1,7 +1,5 @@
 """The basic types that describe a cluster: WAL positions (LSNs) and probe outcomes."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

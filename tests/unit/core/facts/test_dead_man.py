@@ -1,7 +1,5 @@
 """When a dead-man switch must have fired, and for how long its watcher is taken to be running."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Every timestamp in the cluster state declares its lifetime, and the marks work at any depth."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import typing

@@ -1,7 +1,5 @@
 """A synchronous replication guarantee applies until a new one is observed in force."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

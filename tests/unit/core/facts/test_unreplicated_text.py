@@ -1,7 +1,5 @@
 """A report names the data that replication did not carry, and then never calls nothing lost."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import ControlState, GateState

@@ -1,7 +1,5 @@
 """`failoverd accept`: accepting a node's new data directory, cluster or host key."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 

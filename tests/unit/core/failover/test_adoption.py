@@ -1,7 +1,5 @@
 """Someone promotes a standby beside the daemon (rule 37)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Without `synchronous`, a new cluster is managed, and any other keeps its kind of replication."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

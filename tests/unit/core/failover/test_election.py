@@ -1,7 +1,5 @@
 """Which standby is elected, and why each of the others is rejected."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

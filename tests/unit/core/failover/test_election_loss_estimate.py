@@ -1,7 +1,5 @@
 """WAL that may have been written while the primary was not probed counts as lost."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

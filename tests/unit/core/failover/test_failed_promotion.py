@@ -1,7 +1,5 @@
 """After a promotion request, no other node is promoted until that candidate is proved stopped."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

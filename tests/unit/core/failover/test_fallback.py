@@ -1,7 +1,5 @@
 """`synchronous: managed` lets commits go on when no receiver can take them, and loses none."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Standbys are frozen in parallel with the fence, and only after their settings are saved."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import Outcome

@@ -1,7 +1,5 @@
 """A standby without a slot may have been a quorum by itself, so a failover must hear from it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The announced shutdown of a host is planned work (rule 34)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The keeper in an election and as a source of salvage (rules 5 and 27)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """With `logical_slots: keep`, a switchover loses no slot, and old versions salvage their slots."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What people are told about an estimated loss, and which `--accept-loss` is suggested for it."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A node in maintenance is not relied on and raises no alerts, and maintenance always expires."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A standby on the primary's history merely lags. One that has left it is a last resort."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Planned work loses nothing that nobody accepted, and any other loss is remembered (rule 39)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The checks that run before a failover changes anything."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """When redirect targets are pointed at the primary, closed and retried."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.cli.status import status_screen

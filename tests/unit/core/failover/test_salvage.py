@@ -1,7 +1,5 @@
 """The salvage result is checked against the loss limit before any promotion."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

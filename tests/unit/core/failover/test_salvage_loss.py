@@ -1,7 +1,5 @@
 """Data loss is measured from the switch point, and later from the old primary's disk."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.core.facts.divergence import Divergence

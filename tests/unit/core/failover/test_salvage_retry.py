@@ -1,7 +1,5 @@
 """Whether a salvage result remains valid when a promotion is retried."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

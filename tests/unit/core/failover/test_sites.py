@@ -1,7 +1,5 @@
 """A site decides which standby is promoted, and never how much is lost (rule 29)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

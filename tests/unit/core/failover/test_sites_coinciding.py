@@ -1,7 +1,5 @@
 """Sites keep their promises when a second event coincides with a failover (rule 29)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

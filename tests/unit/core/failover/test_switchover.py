@@ -1,7 +1,5 @@
 """A switchover is checked before it starts, loses no data, and is reverted if it fails."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """`synchronous: strict` and the keeper: which receivers commits wait for (rule 5)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

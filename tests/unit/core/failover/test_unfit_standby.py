@@ -1,7 +1,5 @@
 """A standby that gives wrong results is promoted only by a command that names it (rule 38)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The fixes that grant access to a host grant no more than failoverd needs."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """The checks name what would break a backup, and do not mistake a backup server for a standby."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.core.diagnosis.consumer_slots import RETAINING_SLOT

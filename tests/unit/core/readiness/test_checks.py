@@ -1,7 +1,5 @@
 """Every readiness check passes on a healthy pair, and reports its fault with a fix."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

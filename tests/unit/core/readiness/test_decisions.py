@@ -1,7 +1,5 @@
 """Every warning has a decision on whether it degrades the verdict, and the verdict follows it."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from pathlib import Path

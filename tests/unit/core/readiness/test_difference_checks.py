@@ -1,7 +1,5 @@
 """The readiness checks report differences by consequence, except those that are accepted."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import Outcome

@@ -1,7 +1,5 @@
 """Fixes are safe to paste, whatever characters a role or directory name contains."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from dataclasses import replace

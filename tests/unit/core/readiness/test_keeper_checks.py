@@ -1,7 +1,5 @@
 """The readiness checks know the keeper, `synchronous: strict`, and commits that skip the wait."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What a removed setting leaves behind, and how the check and a refused reload say so."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A fix names `failoverd setup` for what setup installed, and never edits a templated file."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

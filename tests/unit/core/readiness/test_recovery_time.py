@@ -1,7 +1,5 @@
 """The worst-case outage per fault follows from the configuration and the standby's backlog."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Every action has a harmless trial run (rehearsal). Failed logins are rated by consequence."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import get_args
 

@@ -1,7 +1,5 @@
 """A node is judged as it would be in the other role, and after a reboot."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Defaults of roles and databases that prevent or weaken commits count until they are accepted."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import SyncBypass

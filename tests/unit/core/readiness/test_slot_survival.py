@@ -1,7 +1,5 @@
 """What each logical slot survives with each standby, and what the report says became of it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """A check whose probe times out never passes, and shows its last result with that result's age."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The checks know failoverd's own virtual IP, and give no advice that would entrench a fault."""
 
-from __future__ import annotations
-
 from failoverd.config import redirect_section
 from failoverd.core.facts.cluster import HOST_PROGRAM, Outcome
 from failoverd.core.facts.evidence import CommandRun

@@ -1,7 +1,5 @@
 """When the dead-man switch is armed and disarmed."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

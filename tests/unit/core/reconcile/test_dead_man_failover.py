@@ -1,7 +1,5 @@
 """Failover with a dead-man switch: which standbys are frozen, and what expiry proves."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

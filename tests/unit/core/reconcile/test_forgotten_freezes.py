@@ -1,7 +1,5 @@
 """A freeze that the journal lacks is thawed only while no node can have been promoted."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.evidence import SavedSettings

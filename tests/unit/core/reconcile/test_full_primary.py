@@ -1,7 +1,5 @@
 """A primary without a free connection is managed through what its host reports."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import NOT_TRIED, Outcome

@@ -1,7 +1,5 @@
 """Which server the keeper follows, and which WAL it must hold (rule 27)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """`logical_slots: keep` on PostgreSQL 17: the settings follow the standbys that keep up."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

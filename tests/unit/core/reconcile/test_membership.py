@@ -1,7 +1,5 @@
 """A cluster may have one node, and nodes that leave the configuration are forgotten."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Pending work on nodes, such as repointing a standby, is completed, and nothing else is done."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """When a fenced node rejoins automatically, how often it is retried, and what prevents it."""
 
-from __future__ import annotations
-
 import fcntl
 import time
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A node's role follows from its disk, although the journal has no job for it (rule 8c)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

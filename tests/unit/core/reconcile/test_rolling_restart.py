@@ -1,7 +1,5 @@
 """The order of a rolling restart, and its effect on failovers while it runs and after it stops."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

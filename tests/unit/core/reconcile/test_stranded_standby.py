@@ -1,7 +1,5 @@
 """How a node comes back that has lost its WAL, its slot or its data, or has missed a failover."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Subscriptions are made to wait for synchronous replication, and named if they may have a gap."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

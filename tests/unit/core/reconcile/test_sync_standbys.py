@@ -1,7 +1,5 @@
 """`synchronous: managed`: the standby names and the guarantee track the standbys that keep up."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

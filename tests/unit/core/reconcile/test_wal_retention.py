@@ -1,7 +1,5 @@
 """Candidates retain the WAL of the primary's consumers, and a switchover depends on that."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A failover's reports name the keeper's WAL, and the commits that skipped the wait."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The table of changes is complete, and each of its rows reaches the journal and the log."""
 
-from __future__ import annotations
-
 import inspect
 from collections import defaultdict
 from dataclasses import replace

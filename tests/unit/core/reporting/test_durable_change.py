@@ -1,7 +1,5 @@
 """Which changes the journal must store, and how it names them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.values import Epoch, Instant

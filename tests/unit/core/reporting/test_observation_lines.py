@@ -1,7 +1,5 @@
 """The result and the age of each probe, as a journal entry keeps them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import ClusterView, HostReport, Look, NodeReport, Outcome

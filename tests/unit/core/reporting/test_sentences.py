@@ -1,7 +1,5 @@
 """The text that describes each reply, command and state."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Which steps are journaled, and the text of their entries."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.evidence import Evidence

@@ -1,7 +1,5 @@
 """What happened in a step is worked out once, in the core."""
 
-from __future__ import annotations
-
 import ast
 import logging
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which health checks a node passes, according to what the daemon has observed."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Which nodes serve reads: fitness, hysteresis, the fallback and failovers."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Durations keep their length when the wall clock of the daemon's machine is stepped."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

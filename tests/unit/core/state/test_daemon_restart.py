@@ -1,7 +1,5 @@
 """A restarted daemon resumes from its journal after probing every node."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A reload removes a node that has a role in the current state."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import ClusterView

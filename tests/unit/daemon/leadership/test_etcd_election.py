@@ -1,7 +1,5 @@
 """Regained leadership is a new term, in which the daemon may act only after accepting it."""
 
-from __future__ import annotations
-
 from failoverd import clock
 from failoverd.core.facts.values import Instant
 from failoverd.daemon.leadership.etcd_election import DaemonIdentity, EtcdLeadership

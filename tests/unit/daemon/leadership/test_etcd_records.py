@@ -1,7 +1,5 @@
 """Daemons share the incident log and their probe results through etcd."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

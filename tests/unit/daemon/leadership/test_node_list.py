@@ -1,7 +1,5 @@
 """A daemon may lead only with the published list of nodes, or with a later edit of that list."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.daemon.leadership.node_list import KnownNodeList, next_node_list, read_node_list

@@ -1,7 +1,5 @@
 """Notifications are delivered in order, retried, kept across restarts, and never block."""
 
-from __future__ import annotations
-
 import json
 import ssl
 

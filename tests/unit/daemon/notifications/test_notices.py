@@ -1,7 +1,5 @@
 """Which steps are notified, and in which words."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The queue on disk is bounded, private and in order."""
 
-from __future__ import annotations
-
 import stat
 
 from failoverd.daemon.notifications import spool

@@ -1,7 +1,5 @@
 """Each lasting change of the verdict is announced once."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A redirect target that runs an operator's command, with an optional check."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """HAProxy is redirected through its runtime API, and the result is verified."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 

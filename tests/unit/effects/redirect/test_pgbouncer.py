@@ -1,7 +1,5 @@
 """PgBouncer is redirected by rewriting its databases file, even if its console is down."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

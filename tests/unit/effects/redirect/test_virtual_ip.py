@@ -1,7 +1,5 @@
 """A virtual IP is on at most one host, and ends up on the new primary's."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The host program installed as the forced command of an SSH key."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The installed program reports each refusal to syslog and to `failoverd check`."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import socket

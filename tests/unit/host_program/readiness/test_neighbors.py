@@ -1,7 +1,5 @@
 """The host program reads the configuration of needrestart and systemd-networkd as they do."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

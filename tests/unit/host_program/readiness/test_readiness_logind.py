@@ -1,7 +1,5 @@
 """The host program applies logind's rules for killing a user's processes at logout."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

@@ -1,7 +1,5 @@
 """The host program names a tunnel that the cluster uses, and whose unit it does not know."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

@@ -1,7 +1,5 @@
 """`add` and `remove` edit the configuration, and keep its comments and layout."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A templated file is judged by its effect, and a refusal names exactly the missing lines."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.setup.editing.config_edit import read_configuration

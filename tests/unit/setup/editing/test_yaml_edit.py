@@ -1,7 +1,5 @@
 """Keys and list items are added to YAML without changing anything that is already there."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

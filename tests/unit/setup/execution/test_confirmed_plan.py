@@ -1,7 +1,5 @@
 """`setup`, `add`, `remove` and `setup --undo` make no change that they have not listed."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Undo and the replacement of a lost monitor act on what is found on the hosts."""
 
-from __future__ import annotations
-
 import io
 import json
 import subprocess

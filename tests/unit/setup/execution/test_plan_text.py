@@ -1,7 +1,5 @@
 """The short plan names routine steps once, and hides no other step."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from failoverd.setup.execution.plan_text import (

@@ -1,7 +1,5 @@
 """Setup's answer for a load balancer: where the responder listens, and when failover is enabled."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The load balancer's configuration names each node where the balancer can reach it."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from dataclasses import replace

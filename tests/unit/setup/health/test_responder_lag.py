@@ -1,7 +1,5 @@
 """The responder's lag in seconds, given the rows of a standby on a congested link."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 

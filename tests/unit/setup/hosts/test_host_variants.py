@@ -1,7 +1,5 @@
 """`failoverd setup` copes with NAT, repmgr witnesses and hosts that differ from Debian."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from dataclasses import replace

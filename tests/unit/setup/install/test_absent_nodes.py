@@ -1,7 +1,5 @@
 """`setup` brings a node back, but sets data aside only after an answer on a terminal."""
 
-from __future__ import annotations
-
 import re
 import struct
 from dataclasses import replace

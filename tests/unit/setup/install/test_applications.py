@@ -1,7 +1,5 @@
 """Numbers that a script pipes into `setup` keep their meaning, even on a replacement monitor."""
 
-from __future__ import annotations
-
 import os
 import re
 import select

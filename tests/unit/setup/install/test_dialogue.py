@@ -1,7 +1,5 @@
 """An offer has a default, which its prompt shows. A plan is never confirmed by default."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

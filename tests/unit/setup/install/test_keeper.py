@@ -1,7 +1,5 @@
 """`setup` makes a cluster synchronous, with the keeper where one can run, and states the cost."""
 
-from __future__ import annotations
-
 import re
 import socket
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """`setup` writes a setting for recovery only if an option tells it to."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.config.policy import to_policy

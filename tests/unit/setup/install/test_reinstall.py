@@ -1,7 +1,5 @@
 """Setup reinstalls a stopped server's safeguards from its record."""
 
-from __future__ import annotations
-
 import getpass
 from types import SimpleNamespace
 

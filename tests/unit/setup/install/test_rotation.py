@@ -1,7 +1,5 @@
 """Setup applies replaced secrets without locking anyone out, and revokes only its own key."""
 
-from __future__ import annotations
-
 import json
 import os
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The step that prepares an empty host leaves its unit and its directories usable."""
 
-from __future__ import annotations
-
 import getpass
 import shutil
 import subprocess

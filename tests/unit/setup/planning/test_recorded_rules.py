@@ -1,7 +1,5 @@
 """Setup keeps the pg_hba.conf rules of a node that it has skipped."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.setup.planning.plan import with_recorded_rules

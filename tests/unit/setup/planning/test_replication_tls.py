@@ -1,7 +1,5 @@
 """A new configuration verifies the primary as strictly as the standbys already do."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.setup.planning.plan import cluster_of, configuration_text

@@ -1,7 +1,5 @@
 """`setup` lets standbys log in to synchronize slots, but only where a logical slot can exist."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.setup.planning.plan import _hba_rules, configuration_text

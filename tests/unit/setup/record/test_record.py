@@ -1,7 +1,5 @@
 """setup.json follows the changes that someone else has applied."""
 
-from __future__ import annotations
-
 from failoverd.setup.hosts.shell import Shell
 from failoverd.setup.record.record import Record
 from failoverd.setup.steps import steps

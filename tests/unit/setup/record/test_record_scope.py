@@ -1,7 +1,5 @@
 """Clusters that share setup.json and a node name never use each other's recorded changes."""
 
-from __future__ import annotations
-
 import pytest
 import yaml
 

@@ -1,7 +1,5 @@
 """`failoverd set` warns of values that make commits wait."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.setup.settings.set_settings import Change, Preview, Running

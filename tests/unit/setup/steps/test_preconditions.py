@@ -1,7 +1,5 @@
 """`failoverd setup` finds out before its first change whether every step can succeed."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

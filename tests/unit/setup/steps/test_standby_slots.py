@@ -1,7 +1,5 @@
 """With the keeper, `setup` gives each standby a slot that cannot fill the primary's disk."""
 
-from __future__ import annotations
-
 import subprocess
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """`setup` installs the start gate, attaches it to the server's unit and removes it safely."""
 
-from __future__ import annotations
-
 import getpass
 import subprocess
 from dataclasses import replace

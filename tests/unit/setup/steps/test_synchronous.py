@@ -1,7 +1,5 @@
 """`remove` takes a node out of `synchronous_standby_names` without lowering the guarantee."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.config.daemon_section import Daemon

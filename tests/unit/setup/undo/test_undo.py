@@ -1,7 +1,5 @@
 """`setup --undo` never ignores an argument, and exits with 0 once nothing of setup's is left."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """`setup` accepts only a server that pg_upgrade has made, and updates the configured paths."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

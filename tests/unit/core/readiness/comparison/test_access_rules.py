@@ -1,7 +1,5 @@
 """pg_hba.conf files are compared by their effect on connections."""
 
-from __future__ import annotations
-
 import ipaddress
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Only the collations in use make a standby unfit, unless nobody knows which those are."""
 
-from __future__ import annotations
-
 import pytest
 
 from failoverd.core.diagnosis.memory import Memory

@@ -1,7 +1,5 @@
 """Each kind of difference is classified by its consequence."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 
