@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy import asyncio
 
 import click
 
@@ -12,10 +12,16 @@ from failoverd.cli.context import EXIT_TIMED_OUT, Context, fail, require_node
 from failoverd.cli.options import yes_option
 from failoverd.cli.waiting import wait_until
 from failoverd.text import shell_word
-
-if TYPE_CHECKING:
-    from failoverd.config.models import Node
-    from failoverd.transport.host_keys import HostKey
+lazy from failoverd.cli.rolling_restart_program import ssh_targets
+lazy from failoverd.config.models import Node
+lazy from failoverd.config.policy import node_settings
+lazy from failoverd.setup.hosts.shell import known_hosts_entry
+lazy from failoverd.transport.host_keys import (
+    HostKey,
+    is_known_host_key,
+    read_host_key,
+    replace_host_key,
+)
 
 HOST_KEY, SYSTEM_IDENTIFIER = "host_key", "system_identifier"
 
@@ -81,7 +87,6 @@ def _accept_host_key(obj: Context, node: str) -> None:
             "refused: a host key can only be accepted on the daemon's host. Log in there and run:"
             f" failoverd accept {shell_word(node)}"
         )
-    from failoverd.cli.rolling_restart_program import ssh_targets
 
     text, trust = _prepare_trust(obj, node, ssh_targets(obj, None)[node])
     obj.confirm(text)
@@ -102,9 +107,6 @@ def _prepare_trust(obj: Context, node: str, target: str) -> tuple[str, Callable[
 
     That includes the operator's own SSH to `target`, without which `setup` could not log in.
     """
-    from failoverd.setup.hosts.shell import known_hosts_entry
-    from failoverd.transport.host_keys import is_known_host_key
-
     settings, key = _present_host_key(obj, node)
     own = known_hosts_entry(target or settings.host)
     if own is not None and is_known_host_key(own.file, own.host, own.port, key):
@@ -120,10 +122,6 @@ def _prepare_trust(obj: Context, node: str, target: str) -> tuple[str, Callable[
 
 
 def _present_host_key(obj: Context, node: str) -> tuple[Node, HostKey]:
-    import asyncio
-
-    from failoverd.config.policy import node_settings
-    from failoverd.transport.host_keys import read_host_key
 
     settings = node_settings(obj.configuration(check_files=False).clusters[obj.cluster], node)
     try:
@@ -142,8 +140,6 @@ def _key_text(node: str, key: HostKey) -> str:
 
 def _trust(file: Path, host: str, port: int, key: HostKey) -> None:
     """Replace the host's key in a known hosts file."""
-    from failoverd.transport.host_keys import replace_host_key
-
     begin_change()
     try:
         replace_host_key(file, host, port, key)

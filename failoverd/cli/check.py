@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+lazy import asyncio
 
 import click
 
@@ -15,6 +16,9 @@ from failoverd.cli.client import OtherDaemon, Remote, TimedOut, Unreachable, ask
 from failoverd.cli.context import EXIT_REFUSED, EXIT_USAGE, HTTP_FAILED, Context, fail
 from failoverd.observability.documents import CheckResult, Readiness, Status
 from failoverd.text import they
+lazy from failoverd.cli.check_config import check_config
+lazy from failoverd.cli.check_direct import check_without_daemon
+lazy from failoverd.cli.unfinished_rotation import rotation_warnings
 
 CHECK_S = 180.0
 """How long to wait for the daemon to run the readiness checks.
@@ -57,8 +61,6 @@ def check(
 ) -> None:
     """Check the configuration and whether a failover would work now. Changes nothing."""
     if config_only:
-        from failoverd.cli.check_config import check_config
-
         if direct or everything:
             fail("--config-only cannot be used with --direct or --all", EXIT_USAGE)
         check_config(obj, as_json=as_json)
@@ -70,7 +72,6 @@ def check(
 def _check_clusters(
     obj: Context, *, direct: bool, everything: bool, as_json: bool, results_only: bool
 ) -> None:
-    from failoverd.cli.unfinished_rotation import rotation_warnings
 
     configuration = obj.configuration()
     echo = click.echo if not as_json else lambda _: None
@@ -90,9 +91,6 @@ def _check_clusters(
         status = running.get(name)
         if status is not None and set(status["nodes"]) == set(configuration.clusters[name].nodes):
             return _fresh_status(obj, name, names_source=not results_only)
-        import asyncio
-
-        from failoverd.cli.check_direct import check_without_daemon
 
         readiness = asyncio.run(check_without_daemon(name, configuration))
         lines = [f"{name}: checked directly from this host, without the daemon"]

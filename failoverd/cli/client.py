@@ -11,8 +11,14 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+lazy import yaml
+
 from failoverd.config.default_paths import CONTROL_SOCKET, own_socket
 from failoverd.observability.documents import LoadedFile, Status
+lazy from failoverd.api.server import peer_of
+lazy from failoverd.config.certificates import verifying_context
+lazy from failoverd.config.document import as_yaml
+lazy from failoverd.config.files import read_token
 
 DEFAULT_CONFIG = "/etc/failoverd/config.yaml"
 _STATUS = re.compile(r"/api/v1/clusters(/(?P<cluster>[^/]+))?")
@@ -50,8 +56,6 @@ class OtherDaemon:
 
 def remote(url: str, token_file: str | None, ca_file: str | None) -> Remote:
     """Build a `Remote`. Raise ValueError if the URL or the token file is invalid."""
-    from failoverd.config.files import read_token
-
     try:
         parts = urlsplit(url)
         valid = parts.scheme == "https" and parts.hostname and parts.port != 0
@@ -88,10 +92,6 @@ def _default_socket() -> str:
 
 def _configured_socket(text: str) -> str | None:
     """Return `daemon.control_socket` from the configuration, or None if it cannot be read."""
-    import yaml
-
-    from failoverd.config.document import as_yaml
-
     text = as_yaml(text)
     # Parse only the daemon section, because the others may be long.
     section = re.search(r"^daemon:.*?(?=^[^\s#]|\Z)", text, re.MULTILINE | re.DOTALL)
@@ -162,8 +162,6 @@ def exchange(
     connection = http.client.HTTPConnection("localhost")
     try:
         if isinstance(daemon, Remote):
-            from failoverd.config.certificates import verifying_context
-
             url, tls = urlsplit(daemon.url), verifying_context(daemon.ca_file)
             connection = http.client.HTTPSConnection(
                 url.hostname or "", url.port, timeout=timeout_s, context=tls
@@ -190,8 +188,6 @@ def exchange(
 
 def process_id(address: str) -> int:
     """Return the ID of the process that listens on a control socket, or raise Unreachable."""
-    from failoverd.api.server import peer_of
-
     try:
         with socket.socket(socket.AF_UNIX) as connection:
             connection.connect(address)

@@ -6,7 +6,7 @@ import os
 import sys
 from collections.abc import Callable, Collection
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, cast
+from typing import Any, NoReturn, cast
 
 import click
 
@@ -24,9 +24,9 @@ from failoverd.cli.client import (
 )
 from failoverd.observability.documents import OfferedCommand, Status
 from failoverd.text import listed
-
-if TYPE_CHECKING:
-    from failoverd.config.models import Configuration
+lazy from failoverd.config.document import ConfigurationErrors
+lazy from failoverd.config.load import load
+lazy from failoverd.config.models import Configuration
 
 EXIT_REFUSED, EXIT_USAGE, EXIT_UNREACHABLE, EXIT_TIMED_OUT, EXIT_CONFIG = 1, 2, 3, 4, 78
 HTTP_FAILED = 500
@@ -245,9 +245,6 @@ class Context:
 
     def configuration(self, *, check_files: bool = True) -> Configuration:
         """Load the configuration file. If it is invalid, print every error and exit with 78."""
-        from failoverd.config.document import ConfigurationErrors
-        from failoverd.config.load import load
-
         try:
             return load(Path(self.config), check_files=check_files)
         except ConfigurationErrors as errors:
@@ -255,9 +252,6 @@ class Context:
 
     def local_configuration(self) -> Configuration | None:
         """Return the configuration, or None if it cannot be loaded or the daemon is remote."""
-        from failoverd.config.document import ConfigurationErrors
-        from failoverd.config.load import load
-
         if not isinstance(self.daemon, Remote):
             with contextlib.suppress(ConfigurationErrors):
                 return load(Path(self.config), check_files=False)

@@ -7,6 +7,7 @@ import json
 import sys
 from collections.abc import Iterator
 from typing import cast
+lazy import asyncio
 
 import click
 
@@ -15,6 +16,8 @@ from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
 from failoverd.cli.context import EXIT_REFUSED, EXIT_TIMED_OUT, Context, fail, only_cluster
 from failoverd.observability.documents import Differences, NodeDifference, StandbyDifferences
 from failoverd.text import on_one_line, visible
+lazy from failoverd.cli.check_direct import survey_without_daemon
+lazy from failoverd.observability.differences import differences_document
 
 WORDS = {"failure": "FAIL", "warning": "warn", "other": "note", "expected": "ok"}
 
@@ -83,10 +86,6 @@ def _from_daemon(obj: Context, node: str | None) -> Differences | None:
 
 
 def _compare_without_daemon(obj: Context, node: str | None) -> Differences:
-    import asyncio
-
-    from failoverd.cli.check_direct import survey_without_daemon
-    from failoverd.observability.differences import differences_document
 
     configuration = obj.configuration()
     nodes = {name: list(cluster.nodes) for name, cluster in configuration.clusters.items()}

@@ -24,6 +24,7 @@ from failoverd.cli.waiting import now_s
 from failoverd.observability.documents import Status
 from failoverd.observability.step_lines import to_do_lines
 from failoverd.text import as_sentence, listed
+lazy from failoverd.config.values import size
 
 
 @click.command()
@@ -125,7 +126,6 @@ def _fail_over_without_journal(obj: Context, body: dict[str, Any]) -> None:
 def accepted_loss_bytes(accept_loss: str | None) -> int | None:
     if accept_loss is None:
         return None
-    from failoverd.config.values import size
 
     try:
         return size(accept_loss)

@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Generator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import click
 
@@ -17,10 +17,10 @@ from failoverd.cli.verification import await_names
 from failoverd.observability.documents import IncidentWithTimeline
 from failoverd.observability.incident_text import HISTORY, history_row
 from failoverd.text import visible
-
-if TYPE_CHECKING:
-    from failoverd.config.models import Configuration
-    from failoverd.observability.history import IncidentReader
+lazy from failoverd.config.models import Configuration
+lazy from failoverd.journal.errors import JournalError
+lazy from failoverd.journal.reader import FILE_NAME, read_only
+lazy from failoverd.observability.history import IncidentReader
 
 LISTED = 100
 """Maximum number of failovers that the daemon lists."""
@@ -81,9 +81,6 @@ def _incidents(obj: Context) -> Generator[_FromDaemon | _FromJournal]:
     if configuration is None:
         yield _FromDaemon(obj)
         return
-    from failoverd.journal.errors import JournalError
-    from failoverd.journal.reader import read_only
-    from failoverd.observability.history import IncidentReader
 
     cluster = only_cluster(obj.selected(configuration.clusters))
     directory = configuration.daemon.state_dir
@@ -107,8 +104,6 @@ def _configuration_if_stopped(obj: Context) -> Configuration | None:
     except TimedOut:
         return None
     except Unreachable:
-        from failoverd.journal.reader import FILE_NAME
-
         if configuration := obj.local_configuration():
             daemon = configuration.daemon
             is_same_daemon = Path(obj.daemon) == daemon.control_socket

@@ -18,6 +18,20 @@ from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, EXIT_USAGE, 
 from failoverd.cli.options import split_global_options, yes_option
 from failoverd.cli.waiting_commits import reload_warning, report_hang_without_daemon
 from failoverd.core.facts.versions import NEWEST_MAJOR, OLDEST_MAJOR
+lazy from failoverd.cli.check_direct import with_found_server
+lazy from failoverd.cli.status import node_table, status_screen
+lazy from failoverd.cli.watch import watch as watch_on
+lazy from failoverd.config.files import SecretMissing, first_line
+lazy from failoverd.config.grants import grants as statements
+lazy from failoverd.config.grants import replication_grants
+lazy from failoverd.config.load import schema as json_schema
+lazy from failoverd.core.facts.values import NodeName
+lazy from failoverd.daemon.connections import installed_program
+lazy from failoverd.daemon.service import run as run_daemon
+lazy from failoverd.demo.demonstration import demonstrate
+lazy from failoverd.keeper.service import ServiceError, serve
+lazy from failoverd.keeper.standing_order import SERVICE_DIRECTORY
+lazy from failoverd.text import visible
 
 SECTIONS = {
     "Every day": (
@@ -125,11 +139,6 @@ class CommandGroup(click.Group):
 @click.pass_obj
 def host_program(obj: Context, node: str) -> None:
     """Print the program to install on NODE's host as the forced command of the daemon's SSH key."""
-    from failoverd.cli.check_direct import with_found_server
-    from failoverd.core.facts.values import NodeName
-    from failoverd.daemon.connections import installed_program
-    from failoverd.text import visible
-
     configuration = obj.configuration()
     clusters = [
         name
@@ -192,17 +201,12 @@ def cli(
 @click.pass_obj
 def run(obj: Context) -> None:
     """Run the daemon in the foreground (normally started by systemd)."""
-    from failoverd.daemon.service import run as run_daemon
-
     sys.exit(run_daemon(Path(obj.config)))
 
 
 @click.command()
 def keeper() -> None:
     """Run the keepers, so that they outlive the daemon (normally started by systemd)."""
-    from failoverd.keeper.service import ServiceError, serve
-    from failoverd.keeper.standing_order import SERVICE_DIRECTORY
-
     try:
         serve(SERVICE_DIRECTORY)
     except ServiceError as error:
@@ -220,11 +224,8 @@ def status(obj: Context, *, watch: bool, as_json: bool) -> None:
     cluster's health in a script, use `failoverd check`.
     """
     if watch:
-        from failoverd.cli.watch import watch as watch_on
-
         watch_on(obj, as_json=as_json)
         return
-    from failoverd.cli.status import status_screen
 
     if not as_json:
         report_hang_without_daemon(obj)
@@ -239,8 +240,6 @@ def status(obj: Context, *, watch: bool, as_json: bool) -> None:
 @click.pass_obj
 def list_nodes(obj: Context) -> None:
     """Show the nodes of all clusters in one table."""
-    from failoverd.cli.status import node_table
-
     click.echo("\n".join(node_table(obj.statuses())))
 
 
@@ -280,10 +279,6 @@ def grants(
     major: int, user: str, replication: str | None, password_file: Path | None, *, managed: bool
 ) -> None:
     """Print the SQL that creates the monitoring role with the least privileges it needs."""
-    from failoverd.config.files import SecretMissing, first_line
-    from failoverd.config.grants import grants as statements
-    from failoverd.config.grants import replication_grants
-
     option = "--password-file"
     try:
         password = None if password_file is None else first_line(password_file)
@@ -302,8 +297,6 @@ def grants(
 @click.command()
 def schema() -> None:
     """Print the JSON Schema of the configuration."""
-    from failoverd.config.load import schema as json_schema
-
     click.echo(json.dumps(json_schema(), indent=2))
 
 
@@ -313,6 +306,4 @@ def schema() -> None:
 @click.option("--postgres", type=click.Path(path_type=Path), help="PostgreSQL's bin directory.")
 def demo(*, fault: str, keep: bool, postgres: Path | None) -> None:
     """Demonstrate a failover with a real primary and standby on this host."""
-    from failoverd.demo.demonstration import demonstrate
-
     sys.exit(demonstrate(fault, keep=keep, directory=postgres))

@@ -1,11 +1,10 @@
 """`failoverd add` and `failoverd remove`: change which nodes belong to a cluster."""
 
 import contextlib
-import gc
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -15,9 +14,11 @@ from failoverd.cli.context import EXIT_USAGE, Context, fail
 from failoverd.cli.daemon_link import AGAIN, Link
 from failoverd.cli.options import yes_option
 from failoverd.cli.rebuild import copy_options
-
-if TYPE_CHECKING:
-    from failoverd.setup.execution.session import Session
+lazy from failoverd.setup.execution.session import Session, open_session
+lazy from failoverd.setup.hosts.shell import SetupError
+lazy from failoverd.setup.nodes.add import add_node
+lazy from failoverd.setup.nodes.addition import AddRequest
+lazy from failoverd.setup.nodes.remove import remove_node
 
 move_aside_option = click.option(
     "--move-aside",
@@ -31,22 +32,8 @@ verbose_option = click.option(
 
 
 @contextlib.contextmanager
-def _fast_imports() -> Iterator[None]:
-    """Speed up imports and program exit by hiding imported objects from the garbage collector."""
-    gc.disable()
-    try:
-        yield
-    finally:
-        gc.freeze()
-        gc.enable()
-
-
-@contextlib.contextmanager
 def _session(link: Link, command: str) -> Iterator[Session]:
     """Provide the configuration and SSH connections, and turn a SetupError into exit status 1."""
-    from failoverd.setup.execution.session import open_session
-    from failoverd.setup.hosts.shell import SetupError
-
     obj = link.obj
     if isinstance(obj.daemon, Remote):
         fail(f"{command} must run on the daemon's host and cannot be used with --url", EXIT_USAGE)
@@ -69,9 +56,6 @@ def add_host(
     is_announced: bool = False,
 ) -> list[str]:
     """Add a host as a standby, or exit. Return what to change in the load balancer."""
-    with _fast_imports():
-        from failoverd.setup.nodes.add import add_node
-        from failoverd.setup.nodes.addition import AddRequest
 
     def may_move_aside(directories: str) -> bool:
         if not move_aside and (link.obj.yes or not sys.stdin.isatty()):
@@ -134,9 +118,6 @@ def remove(obj: Context, node: str, *, verbose: bool) -> None:
     This also drops its replication slot and removes what setup installed on its host. It works if
     that host is gone. If the command is interrupted, run it again.
     """
-    with _fast_imports():
-        from failoverd.setup.nodes.remove import remove_node
-
     link = Link(obj, verbose=verbose)
     with _session(link, "remove") as session:
         status = remove_node(session, node)

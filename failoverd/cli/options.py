@@ -6,6 +6,7 @@ from typing import Any
 import click
 
 from failoverd.cli.context import EXIT_USAGE, fail
+lazy from failoverd.config.values import duration
 
 Decorated = Callable[[Callable[..., None]], Callable[..., None]]
 
@@ -66,8 +67,6 @@ def overrule_fields(reason: str | None) -> dict[str, Any]:
 
 def duration_s(text: str, option: str = "--for") -> float:
     """Parse the duration given for an option. Exit with status 2 if it is invalid."""
-    from failoverd.config.values import duration
-
     try:
         return duration(text)
     except ValueError as error:

@@ -12,12 +12,12 @@ from failoverd.cli.verification import print_verdict
 from failoverd.observability.consumer_warnings import lost_slot_warnings
 from failoverd.observability.documents import RebuildStatus
 from failoverd.text import as_sentence, shell_word, visible
+lazy from failoverd.config.values import copy_rate
 
 
 def _rate(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
     if text is None:
         return None
-    from failoverd.config.values import copy_rate
 
     try:
         return copy_rate(text.removesuffix("/s"))

@@ -7,7 +7,7 @@ The daemon performs the restarts. This command shows the plan and the progress. 
 import contextlib
 import hashlib
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -18,10 +18,7 @@ from failoverd.cli.rehearsal import warn_of_unreplicated_data
 from failoverd.cli.rolling_restart_progress import follow_restart, is_active
 from failoverd.observability.documents import RestartPlan, RollingRestartStatus
 from failoverd.text import listed
-
-if TYPE_CHECKING:
-    from failoverd.cli.rolling_restart_program import Program
-
+lazy from failoverd.cli.rolling_restart_program import Program, logged_in_to
 
 HTTP_OK, HTTP_REFUSED = 200, 409
 
@@ -110,8 +107,6 @@ def restart(  # noqa: PLR0913 - one for each option
     with contextlib.ExitStack() as stack:
         runner = None
         if plan["nodes"] and (reboot or (logs_in and not dry_run)):
-            from failoverd.cli.rolling_restart_program import logged_in_to
-
             logins = logged_in_to(obj, plan["nodes"], program or "", ssh_user, reboots=reboot)
             runner = stack.enter_context(logins)
         if dry_run:

@@ -1,7 +1,6 @@
 """Follows a rolling restart to its end, and prints its progress and its verdict."""
 
 import math
-from typing import TYPE_CHECKING
 
 import click
 
@@ -12,10 +11,8 @@ from failoverd.cli.waiting import now_s, polls, wait_until
 from failoverd.core.state.rolling_restart import PROGRAM_PLACEHOLDER
 from failoverd.observability.documents import RollingRestartStatus, Status
 from failoverd.text import shell_word, span
-
-if TYPE_CHECKING:
-    from failoverd.cli.rolling_restart_program import Program
-
+lazy from failoverd.cli.rolling_restart_program import Program
+lazy from failoverd.cli.rolling_restart_reboot import monitor_advice
 
 SETTLES_WITHIN_S = 30.0
 """How long the safeguards may take to return before the closing verdict is printed."""
@@ -63,7 +60,6 @@ def _passing_problems(status: Status) -> list[str]:
 
 
 def _print_reboot_verdict(obj: Context, status: Status, rolling: RollingRestartStatus) -> None:
-    from failoverd.cli.rolling_restart_reboot import monitor_advice
 
     click.echo(rolling["sentence"])
     if _passing_problems(status):

@@ -11,6 +11,8 @@ from failoverd.cli.context import EXIT_USAGE, Context, fail
 from failoverd.cli.options import yes_option
 from failoverd.cli.rolling_restart import offer_restart
 from failoverd.cli.verification import print_verdict
+lazy from failoverd.cli.set_on_nodes import set_on_nodes
+lazy from failoverd.setup.settings.set_settings import Change
 
 
 @click.command("set")
@@ -40,9 +42,6 @@ def set_settings(
     Write each VALUE as in postgresql.conf, but without quotes or escapes. If one node refuses the
     change, no node is changed.
     """
-    from failoverd.cli.set_on_nodes import set_on_nodes
-    from failoverd.setup.settings.set_settings import Change
-
     if dry_run and obj.begin_dry_run():
         dry_run = False
     if not all("=" in word for word in assignments) or not (assignments or resets or secrets):

@@ -3,7 +3,7 @@
 import functools
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -15,9 +15,13 @@ from failoverd.cli.daemon_link import Link
 from failoverd.cli.nodes import add_host, move_aside_option, verbose_option
 from failoverd.cli.waiting import polls
 from failoverd.text import shell_word
-
-if TYPE_CHECKING:
-    from failoverd.setup.hosts.shell import Shell
+lazy from failoverd.host_program import program
+lazy from failoverd.host_program.program import utilities_for
+lazy from failoverd.setup.hosts.service import reporting_daemon_failure
+lazy from failoverd.setup.hosts.shell import SetupError, Shell
+lazy from failoverd.setup.install.command import set_up
+lazy from failoverd.setup.install.options import Options
+lazy from failoverd.setup.undo.undo import PartialUndoError, UndoRequest, undo_setup
 
 _OPTIONS_OF_UNDO = ("undo", "hosts", "yes", "to_print", "verbose", "json")
 END_S = 60
@@ -92,12 +96,6 @@ def setup(obj: Context, /, *, undo: bool, move_aside: bool, **typed: Any) -> Non
     it makes them. It is safe to run again: completed steps are skipped. On a host without a
     server, it offers to create a standby. On a new failoverd host, it offers to replace a lost one.
     """
-    from failoverd.setup.hosts.service import reporting_daemon_failure
-    from failoverd.setup.hosts.shell import SetupError, Shell
-    from failoverd.setup.install.command import set_up
-    from failoverd.setup.install.options import Options
-    from failoverd.setup.undo.undo import PartialUndoError, UndoRequest, undo_setup
-
     if isinstance(obj.daemon, Remote):
         fail("setup must run on the daemon's host and cannot be used with --url", EXIT_USAGE)
     if typed["to_print"] and obj.begin_dry_run():
@@ -144,13 +142,10 @@ def _refuse_options_that_undo_ignores() -> None:
 @click.command("start-gate")
 def start_gate() -> None:
     """Print the script that keeps a replaced primary from starting, to install on each host."""
-    from failoverd.host_program import program
-
     click.echo(program.start_gate(), nl=False)
 
 
 def _disable_unit(here: Shell, unit: str) -> None:
-    from failoverd.host_program.program import utilities_for
 
     begin_change()
     script = f"systemctl disable --now {shell_word(unit)}; sync_unit_links"
@@ -163,8 +158,6 @@ def _end_daemon(obj: Context, here: Shell, state_dir: Path | None) -> None:
     Raise SetupError if a failover has unfinished work, or if that cannot be checked. `state_dir`
     is None if the hosts show that there is no such work.
     """
-    from failoverd.setup.hosts.shell import SetupError
-
     try:
         _, body = ask(obj.daemon, "GET", "/api/v1/clusters")
     except (Unreachable, TimedOut) as error:

@@ -13,6 +13,11 @@ from failoverd.config.models import Configuration
 from failoverd.durable_file import exists
 from failoverd.observability.documents import CheckResult
 from failoverd.text import listed
+lazy from failoverd.setup.health.health_responder import password_sum
+lazy from failoverd.setup.hosts.shell import SetupError, Shell
+lazy from failoverd.setup.record.record import Record
+lazy from failoverd.setup.record.record_scope import scope_of
+lazy from failoverd.setup.steps.step_kinds import Kind
 
 HEALTH_FILE_NAME = "health"
 _EVERY_NODE = "every node"
@@ -49,11 +54,6 @@ def _nodes_with_earlier_health_password(file: Path, name: str) -> Iterator[str]:
         password = first_line(file.with_name(HEALTH_FILE_NAME))
     except SecretMissing:
         return
-    from failoverd.setup.health.health_responder import password_sum
-    from failoverd.setup.hosts.shell import SetupError, Shell
-    from failoverd.setup.record.record import Record
-    from failoverd.setup.record.record_scope import scope_of
-    from failoverd.setup.steps.step_kinds import Kind
 
     try:
         record = Record(Shell(""), str(file.parent), scope_of(file, name))

@@ -1,7 +1,7 @@
 """Tell from the configuration file that commits wait or will wait, where no daemon can."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy import asyncio
 
 import click
 
@@ -12,9 +12,10 @@ from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.values import NodeName
 from failoverd.observability.documents import Status
 from failoverd.observability.incident_text import WELL
-
-if TYPE_CHECKING:
-    from failoverd.config.models import Configuration
+lazy from failoverd.cli.check_direct import hanging_primaries, was_managed
+lazy from failoverd.config.models import Configuration
+lazy from failoverd.config.policy import to_policy
+lazy from failoverd.core.failover.sync_setting import strict_receivers
 
 DAEMON_S = 3.0
 
@@ -32,9 +33,6 @@ def report_hang_without_daemon(obj: Context) -> None:
     configuration = obj.local_configuration()
     if configuration is None or Path(obj.daemon) != configuration.daemon.control_socket:
         return
-    import asyncio
-
-    from failoverd.cli.check_direct import hanging_primaries, was_managed
 
     wanted = (name for name in configuration.clusters if obj.wanted in (None, name))
     names = [name for name in wanted if was_managed(name, configuration)]
@@ -49,9 +47,6 @@ def report_hang_without_daemon(obj: Context) -> None:
 
 def reload_warning(status: Status, configuration: Configuration) -> str:
     """Say that a configuration requires more receivers than are streaming, or return ""."""
-    from failoverd.config.policy import to_policy
-    from failoverd.core.failover.sync_setting import strict_receivers
-
     cluster, primary = configuration.clusters.get(status["cluster"]), status["primary"]
     if cluster is None or cluster.synchronous != "strict" or primary not in cluster.nodes:
         return ""

@@ -13,13 +13,11 @@ import re
 import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+lazy import rattler
 
 from failoverd.demo.postgres import Binaries, PostgresFailed, run
 from failoverd.durable_file import exists
-
-if TYPE_CHECKING:
-    import rattler
 
 LOCK = Path(__file__).with_name("postgresql.lock")
 CHANNEL, WANTED = "conda-forge", "postgresql 18.*"
@@ -144,8 +142,6 @@ async def fetch(place: Path, wanted: str = "") -> None:
     The versions come from the lock file, unless the parameter `wanted` specifies others. The
     installation cannot be moved afterwards.
     """
-    import rattler  # noqa: PLC0415  (optional dependency)
-
     async with asyncio.timeout(_FETCH_LIMIT_S):
         records = [] if wanted else pinned_records(LOCK)
         if not records:
@@ -160,8 +156,6 @@ async def fetch(place: Path, wanted: str = "") -> None:
 
 def pinned_records(lock: Path) -> list[rattler.RepoDataRecord]:
     """Return the lock file's packages for this platform, or [] if it is not listed."""
-    import rattler  # noqa: PLC0415
-
     channel, platform = rattler.Channel(CHANNEL).base_url, str(rattler.Subdir.current())
     records = []
     for line in lock.read_text().splitlines():
