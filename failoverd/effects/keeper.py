@@ -1,16 +1,11 @@
 """Detach the keeper for an election, and read its WAL in the format of the verb `wal_send`."""
 
 import asyncio
-import contextlib
 import hashlib
-import io
-import shutil
-import subprocess
-import threading
 import zlib
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Mapping
+from compression import zstd
 from pathlib import Path
-from typing import IO
 
 from failoverd.core.facts.evidence import Evidence, WalEnd
 from failoverd.core.facts.keeper import KeeperState
@@ -26,9 +21,15 @@ from failoverd.transport.host_streams import BLOCK
 
 READ_BYTES = 1 << 20
 GZIP_FORMAT = 31
-ZSTD = ("zstd", "-q", "-c", "-1", "--single-thread", "--zstd=hlog=12,wlog=17")
-LARGEST_ZSTD_SEGMENT = 64 << 20
-"""A partial segment is held in memory while it is compressed."""
+ZSTD_OPTIONS: Mapping[int, int] = {
+    zstd.CompressionParameter.compression_level: 1,
+    zstd.CompressionParameter.hash_log: 12,
+    zstd.CompressionParameter.window_log: 17,
+}
+ZSTD_READ_BYTES = 16 << 20
+"""Large reads need few calls, after each of which the thread waits for a busy daemon's GIL."""
+
+REVERSED_BITS = bytes(int(f"{byte:08b}"[::-1], 2) for byte in range(256))
 
 CHECKSUM_LENGTH = 64
 CHECKSUM_FRAME = bytes.fromhex("28b52ffd 2040 010200")
@@ -63,9 +64,7 @@ class KeeperReader:
         return cls(directory, identity[1], end)
 
     def wal_on_disk(self, epoch: Epoch) -> WalOnDisk:
-        layout = self._layout
-        has_zstd = layout.segment_bytes <= LARGEST_ZSTD_SEGMENT and shutil.which(ZSTD[0])
-        packers = ("zstd_crc", "zstd", "gzip") if has_zstd else ("gzip",)
+        layout, packers = self._layout, ("zstd_crc", "zstd", "gzip")
         return WalOnDisk(
             epoch, self._end, layout.segment_bytes, layout.block_bytes, packers=packers
         )
@@ -95,15 +94,15 @@ class KeeperReader:
         yield stream.flush()
 
     def _zstd(self, begin: int, until: int, *, uses_crc: bool) -> Iterator[bytes]:
-        """Let other programs read the files, so that only compressed WAL passes through Python."""
         for start, stop in self._pieces(begin, until):
-            with self._open_piece(start, stop) as file:
-                if uses_crc:
-                    checksum = b"".join(_output(("cksum",), file)).partition(b" ")[0]
-                else:
-                    checksum = hashlib.file_digest(file, "sha256").hexdigest().encode()
-                yield from _output(ZSTD, file)
-            yield CHECKSUM_FRAME + checksum.rjust(CHECKSUM_LENGTH)
+            checksum = _Cksum() if uses_crc else hashlib.sha256()
+            for position in range(start, stop, ZSTD_READ_BYTES):
+                data = self._read(position, min(stop, position + ZSTD_READ_BYTES))
+                checksum.update(data)
+                frame = zstd.compress(data, options=ZSTD_OPTIONS)
+                yield from (frame[at : at + BLOCK] for at in range(0, len(frame), BLOCK))
+            text = str(checksum) if isinstance(checksum, _Cksum) else checksum.hexdigest()
+            yield CHECKSUM_FRAME + text.encode().rjust(CHECKSUM_LENGTH)
 
     def _pieces(self, begin: int, until: int) -> Iterator[tuple[int, int]]:
         """Split a range at the segment boundaries."""
@@ -111,18 +110,6 @@ class KeeperReader:
             stop = min(until, self._layout.segment_of(begin) + self._layout.segment_bytes)
             yield begin, stop
             begin = stop
-
-    @contextlib.contextmanager
-    def _open_piece(self, begin: int, until: int) -> Iterator[io.FileIO | io.BytesIO]:
-        """Open a file that holds exactly this range, which lies within one segment."""
-        path, length = self._directory / self._layout.file_name(begin), until - begin
-        is_whole = length == self._layout.segment_bytes and until <= self._end.end.bytes
-        if is_whole and path.stat().st_size == length:
-            with io.FileIO(path) as file:
-                yield file
-            return
-        # A temporary file would need disk space, and some builds of Python lack os.memfd_create.
-        yield io.BytesIO(self._read(begin, until))
 
     def _read(self, begin: int, until: int) -> bytes:
         """Return the WAL in a range, with zeros after the last complete record."""
@@ -136,24 +123,17 @@ class KeeperReader:
         return data.ljust(until - begin, b"\0")
 
 
-def _feed(pipe: IO[bytes], data: bytes) -> None:
-    """Write a program's whole input. If it ends early, its exit status reports the failure."""
-    with contextlib.suppress(OSError, ValueError), pipe:
-        pipe.write(data)
+class _Cksum:
+    """The CRC that `cksum` prints. It is zlib's with the bits reversed, and includes the length."""
 
+    def __init__(self) -> None:
+        self._crc, self._length = 0xFFFFFFFF, 0
 
-def _output(command: tuple[str, ...], file: io.FileIO | io.BytesIO) -> Iterator[bytes]:
-    """Yield the output of a program that reads the whole file."""
-    file.seek(0)
-    stdin = file if isinstance(file, io.FileIO) else subprocess.PIPE
-    with subprocess.Popen(  # noqa: S603 - a constant command
-        command, stdin=stdin, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
-    ) as process:
-        assert process.stdout is not None
-        if process.stdin:
-            # communicate() writes 4 kB at a time, and waits for a busy daemon's GIL after each.
-            threading.Thread(target=_feed, args=(process.stdin, file.read()), daemon=True).start()
-        while block := process.stdout.read(BLOCK):
-            yield block
-    if process.returncode:
-        raise OSError(f"{command[0]} failed with status {process.returncode}")
+    def update(self, data: bytes) -> None:
+        self._crc = zlib.crc32(data.translate(REVERSED_BITS), self._crc)
+        self._length += len(data)
+
+    def __str__(self) -> str:
+        length = self._length.to_bytes(8, "little").rstrip(b"\0")
+        crc = zlib.crc32(length.translate(REVERSED_BITS), self._crc)
+        return str(int.from_bytes(crc.to_bytes(4, "little").translate(REVERSED_BITS)))

@@ -144,7 +144,7 @@ def test_copy_from_the_keeper_continues_beyond_the_salvage_limit(lab):
 @pytest.mark.campaign
 def test_keeper_sends_its_wal_uncompressed_if_zstd_fails(lab):
     cluster = kept(lab)
-    lab.monitor.run(["mount", "--bind", "/usr/bin/false", "/usr/bin/zstd"])
+    cluster.pg2.run(["mount", "--bind", "/usr/bin/false", "/usr/bin/zstd"])
     commit_without_standby(cluster, 20)
     destroy_primary(cluster)
     assert_failover_loses_nothing(cluster)

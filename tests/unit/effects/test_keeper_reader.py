@@ -54,12 +54,15 @@ async def test_each_piece_is_followed_by_its_checksum(reader, packer, checksum):
     assert is_equal
 
 
-def test_zstd_is_not_offered_if_it_is_not_installed(reader, monkeypatch, tmp_path):
-    monkeypatch.setenv("PATH", str(tmp_path))
-    assert reader.wal_on_disk(Epoch(1)).packers == ("gzip",)
+@needs_zstd
+async def test_segment_that_is_larger_than_one_read_has_one_checksum(reader, monkeypatch):
+    in_one_read = output(await sent(reader, "zstd_crc"), "zstd", "-dc")
+    monkeypatch.setattr("failoverd.effects.keeper.ZSTD_READ_BYTES", SEGMENT // 3)
+    is_equal = output(await sent(reader, "zstd_crc"), "zstd", "-dc") == in_one_read
+    assert is_equal
 
 
-@pytest.mark.parametrize("packer", [pytest.param("zstd_crc", marks=needs_zstd), "gzip", ""])
+@pytest.mark.parametrize("packer", ["zstd_crc", "gzip", ""])
 async def test_truncated_segment_is_an_error(reader, tmp_path, packer):
     (tmp_path / LAYOUT.file_name(2 * SEGMENT)).write_bytes(WAL[:PAGE])
     with pytest.raises(OSError, match="is missing or short"):
