@@ -13,7 +13,8 @@ WITHOUT_ARCHIVE="restore_command = 'false held by failoverd'"
 # own_settings NAMES: print a "NAME VALUE" line for each matching entry, in file order. If a name
 # repeats, the last entry applies. Source: src/backend/utils/misc/guc-file.l, GUC_scanstr.
 own_settings() {
-	sed -n -E "s/^[[:space:]]*($1)[[:space:]]*=?[[:space:]]*('(([^'\\]|''|\\\\.)*)'|([^'#[:space:]]*)).*/\1 \3\5/
+	sed -n -E "$DROP_MUTING
+		s/^[[:space:]]*($1)[[:space:]]*=?[[:space:]]*('(([^'\\]|''|\\\\.)*)'|([^'#[:space:]]*)).*/\1 \3\5/
 		t found
 		d
 		:found
@@ -72,6 +73,8 @@ write_settings() {
 	*"${LINE_END}primary_slot_name"*) edits="$drop_comments; $edits" ;;
 	esac
 	case $written in *primary_slot_name*) edits="/^$WITHOUT_ARCHIVE/d; $edits" values=$values${HOLD_SETTINGS-} ;; esac
+	[ "$written" != "|$MUTE" ] || values=$values$MUTED_SETTINGS
+	edits="$DROP_MUTING; $edits"
 	[ -e "$file" ] || { true >"$file" && owned "$file"; } || return 1
 	for _ in 1 2 3; do
 		was=$(stat -c '%i %s %Y' "$file")
@@ -128,7 +131,7 @@ NEW_SETTINGS=
 reload() {
 	query_output=$({
 		[ -z "$NEW_SETTINGS" ] || write_settings "$NEW_SETTINGS" || printf '%s\n' '\echo unwritten' '\quit'
-		printf '%s\n' "$FIND_MISTAKE" '\if :is_mistaken' '\quit' '\endif' "$RELOAD" && "$@"
+		printf '%s\n' "$FIND_MISTAKE" '\if :is_mistaken' '\quit' '\endif' && print_reload "$@"
 	} | sql)
 	ended=$?
 	case $query_output in
@@ -138,11 +141,13 @@ reload() {
 				"$(first_line "${query_output#mistake=}")"
 			return 1
 		}
-		query_output=$({ printf '%s\n' "$RELOAD" && "$@"; } | sql)
+		query_output=$(print_reload "$@" | sql)
 		ended=$?
+		reload_muted "$@"
 		wait "$RETURNS"
 		return_configuration
 		;;
+	*) reload_muted "$@" ;;
 	esac
 	[ -z "$query_output" ] || printf '%s\n' "$query_output"
 	return "$ended"

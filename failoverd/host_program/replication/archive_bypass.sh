@@ -54,10 +54,14 @@ is_bypass_over() {
 		select from pg_stat_wal_receiver where status = 'streaming' and received_tli >= $FD_timeline)" | sql 3)" = t ]
 }
 
-# clean_up_bypass SECONDS: remove a prefix that is no longer in use. Wait that long for another action.
+# clean_up_bypass SECONDS: remove a prefix that is no longer in use, and the lines of a muted reload that
+# was interrupted. Wait that long for another action.
 clean_up_bypass() {
-	has_bypass_prefix || return 0
-	(exec 9<"$DATA" && lock_within "$1" 9 && ! is_bypassed && remove_bypass_prefix && echo 'select pg_reload_conf()' | sql 3) >/dev/null
+	has_bypass_prefix || is_log_muted || return 0
+	(
+		exec 9<"$DATA" && lock_within "$1" 9 && ! is_bypassed && { remove_bypass_prefix || unmute_log; } &&
+			query_output=$(print_reload true | sql 3) && reload_muted true
+	) >/dev/null
 }
 
 remove_bypass_prefix() {

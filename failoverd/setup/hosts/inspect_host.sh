@@ -53,7 +53,7 @@ select json_build_object(
   'scram_replicators', array(select rolname from pg_authid where rolreplication and not rolsuper and rolpassword like 'SCRAM%'),
   'logical_slots', array(select slot_name from pg_replication_slots where slot_type = 'logical' and not temporary order by 1),
   'allows_logical_slots', current_setting('wal_level') = 'logical' or current_setting('server_version_num')::int >= 190000,
-  'restores_from_barman', current_setting('restore_command') ~ 'barman-wal-restore|get-wal',
+  'restores_from_barman', current_setting('restore_command') ~ '^(sudo -u [a-z]+ )?[^ =]*barman[^;|&]*([|]+ *exit 1)?\$',
   'slot_limit', coalesce((select setting from pg_file_settings
                            where name = 'max_slot_wal_keep_size' and sourcefile like '%auto.conf' limit 1), ''),
   'own_slot_limit', btrim(pg_read_file('max_slot_wal_keep_size.record', 0, 20, true), chr(10)),

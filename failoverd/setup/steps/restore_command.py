@@ -8,6 +8,7 @@ from failoverd.setup.steps.steps import RELOAD, UNLOGGED, Step, sql_step
 
 
 def restore_command_steps(member: Member) -> Iterator[Step]:
+    """Correct a command that is only Barman's. The daemon corrects one that may hold a secret."""
     if member.server.sql["restores_from_barman"]:
         yield sql_step(
             member,

@@ -36,6 +36,7 @@ pytestmark = [pytest.mark.campaign, pytest.mark.timeout(200)]
 
 EPOCH = Epoch(7)
 HANGS = 600
+SECRET = "hunter2"
 FOREIGN_HISTORY = "1\t0/1000000\ta restored test server\n"
 
 
@@ -84,10 +85,11 @@ def pair(request, installations):
         settings = {
             "archive_mode": "on",
             "archive_command": f"test ! -f {archive}/full -a ! -f {archive}/%f && cp %p {archive}",
-            "restore_command": f"sleep $(cat {archive}/delay); cp {archive}/%f %p",
+            "restore_command": f"sleep $(cat {archive}/delay); KEY={SECRET} cp {archive}/%f %p",
         }
         with servers.cluster(installations(binaries), "pg2", **settings) as cluster:
             yield Pair(cluster, archive)
+            assert SECRET not in cluster["pg2"].log.read_text(errors="replace")
 
 
 async def test_promotion_with_hanging_archive_avoids_the_timeline_that_a_probe_saw(pair):

@@ -1,0 +1,47 @@
+# Keep secrets out of the server's log, to which a reload writes each value that it changes.
+#
+# For one reload, such a value is repeated at the end of postgresql.auto.conf, between a line that raises
+# log_min_messages and one that lowers it again. PostgreSQL applies both lines in order, because it looks
+# for duplicate names with strcmp. No other message is lost, since a process does nothing else meanwhile.
+# Source: ProcessConfigFileInternal in src/backend/utils/misc.
+MUTE=LOG_min_messages UNMUTE=log_MIN_messages MUTED_SETTINGS=''
+# Every write of the file removes those lines with this sed script.
+DROP_MUTING="/^$MUTE /,/^$UNMUTE /{/^($MUTE|restore_command|primary_conninfo|$UNMUTE) /d;}"
+
+# Print a psql script. If a reload would change a value that may hold a secret, it returns the lines that
+# must follow MUTE, and quits.
+find_secret_changes() {
+	printf '%s\n' "with entry as (select distinct on (lower(name)) lower(name) as name, setting from pg_file_settings
+		where applied order by lower(name), seqno desc)
+	select count(*) > 0 as has_secrets, coalesce(string_agg(name || ' = ''' ||
+			replace(replace(replace(setting, chr(92), chr(92) || chr(92)), chr(10), chr(92) || 'n'), '''', '''''') || '''' || chr(10), ''), '')
+		|| '$UNMUTE = ' || quote_literal(coalesce((select setting from entry where name = 'log_min_messages'), 'warning')) as muted
+	from entry where case when name = 'restore_command' or name = 'primary_conninfo' and setting ~ 'password|://[^/@]*:[^/@]*@'
+		then setting <> current_setting(name) and exists (select from pg_settings s
+			where s.name = entry.name and context = 'sighup' and source <> 'command line') end \\gset" \
+		'\if :has_secrets' "select 'muted=' || :'muted';" '\quit' '\endif'
+}
+
+# print_reload COMMAND...: print a script that reloads, unless that would log a secret, and then runs the
+# SQL that COMMAND prints. Put its output into query_output, and call reload_muted.
+print_reload() { find_secret_changes && printf '%s\n' "$RELOAD" && "$@"; }
+
+# reload_muted COMMAND...: do what print_reload's script has left undone, and set query_output and ended.
+# The reload takes place even if the file cannot be written, because a failover may depend on it.
+reload_muted() {
+	case $query_output in muted=*) ;; *) return 0 ;; esac
+	MUTED_SETTINGS=${query_output#muted=}$LINE_END
+	write_settings "$MUTE = 'panic'" || :
+	MUTED_SETTINGS=
+	query_output=$({ printf '%s\n' "$RELOAD" && "$@"; } | sql)
+	ended=$?
+	# The second reload changes no value, but lets pg_settings show where each one comes from.
+	{ wait_for 300 0.02 has_loaded_secrets && unmute_log && echo 'select pg_reload_conf()' | sql 3; } >/dev/null || :
+}
+
+# A new session has the postmaster's settings.
+has_loaded_secrets() { [ -z "$(find_secret_changes | sql 3)" ]; }
+
+is_log_muted() { grep -q -s "^$MUTE " "$DATA/postgresql.auto.conf"; }
+
+unmute_log() { is_log_muted && write_settings "$MUTE"; }

@@ -1,0 +1,81 @@
+"""A reload by failoverd applies a value that holds a secret without logging it."""
+
+import pytest
+
+from failoverd.demo import postgres
+from failoverd.text import sql_literal
+from tests.cluster.harness import servers
+
+pytestmark = pytest.mark.long
+
+SECRET = "hunter2"
+COMMAND = f"KEY={SECRET} false 'it''s' \\ %f"
+
+
+def show(server, name):
+    return postgres.sql(server, f"show {name};")
+
+
+def inherit(server, *lines):
+    with (server.data_dir / "postgresql.conf").open("a") as file:
+        file.writelines(f"{line}\n" for line in lines)
+
+
+def as_line(name, value):
+    return f"{name} = '{value.replace('\\', '\\\\').replace("'", "''")}'"
+
+
+def assert_log_is_clean_and_on(server, level="warning"):
+    assert "_messages" not in (server.data_dir / "postgresql.auto.conf").read_text().lower()
+    assert show(server, "log_min_messages") == level
+    postgres.sql(server, "do $$ begin raise log 'still logging'; end $$;")
+    log = server.log.read_text()
+    assert "still logging" in log
+    assert SECRET not in log
+
+
+@pytest.mark.parametrize("is_inherited", [False, True])
+async def test_end_of_a_hold_does_not_log_restore_command(standby, is_inherited):
+    postgres.stop(standby)
+    name = "postgresql.conf" if is_inherited else "postgresql.auto.conf"
+    inherit(standby, "log_min_messages = notice")
+    with (standby.data_dir / name).open("a") as file:
+        file.write(as_line("restore_command", COMMAND) + "\n")
+    servers.start(standby)
+    host = servers.host_client(standby)
+    assert (await host.act("freeze", method="hold")).done
+    assert "held by failoverd" in show(standby, "restore_command")
+    assert (await host.act("thaw", forgotten="yes")).done
+    assert show(standby, "restore_command") == COMMAND
+    assert_log_is_clean_and_on(standby, "notice")
+    source = "select sourcefile from pg_settings where name = 'restore_command';"
+    servers.wait_until(lambda: postgres.sql(standby, source).endswith(name), "the second reload")
+
+
+async def test_thaw_does_not_log_a_password_in_primary_conninfo(standby):
+    conninfo = f"{show(standby, 'primary_conninfo')} password={SECRET}"
+    postgres.sql(standby, f"alter system set primary_conninfo = {sql_literal(conninfo)};")
+    host = servers.host_client(standby)
+    assert (await host.act("freeze")).done
+    assert (await host.act("thaw", forgotten="yes")).done
+    assert show(standby, "primary_conninfo") == conninfo
+    assert_log_is_clean_and_on(standby)
+
+
+async def test_invalid_log_level_in_the_file_does_not_leave_the_log_muted(standby):
+    inherit(standby, "log_min_messages = loud", as_line("restore_command", COMMAND))
+    assert (await servers.host_client(standby).act("freeze")).done
+    assert show(standby, "restore_command") == COMMAND
+    assert_log_is_clean_and_on(standby)
+
+
+async def test_probe_removes_the_lines_of_an_interrupted_reload(standby):
+    settings = standby.data_dir / "postgresql.auto.conf"
+    inherit(standby, as_line("restore_command", COMMAND))
+    lines = ("LOG_min_messages = 'panic'", as_line("restore_command", "false"),
+             "log_MIN_messages = 'warning'", "work_mem = '7MB'")  # fmt: skip
+    settings.write_text(settings.read_text() + "\n".join(lines) + "\n")
+    await servers.host_client(standby).call("readiness")
+    assert "restore_command" not in settings.read_text()
+    assert (show(standby, "restore_command"), show(standby, "work_mem")) == (COMMAND, "7MB")
+    assert_log_is_clean_and_on(standby)
