@@ -15,6 +15,8 @@ from tests.cluster.harness.waiting_commits import (
     sql_probe,
 )
 
+LONG = pytest.mark.long
+
 
 def paste(command, server):
     environment = {
@@ -30,8 +32,9 @@ def paste(command, server):
     ("setting", "statements"),
     [
         pytest.param("", "", id="plain"),
-        pytest.param("", LOGIN_TRIGGER, id="login trigger"),
-        pytest.param("allow_alter_system = off", LOGIN_TRIGGER, id="no ALTER SYSTEM"),
+        # The trigger blocks a poll's second login until its timeout.
+        pytest.param("", LOGIN_TRIGGER, marks=LONG, id="login trigger"),
+        pytest.param("allow_alter_system = off", LOGIN_TRIGGER, marks=LONG, id="no ALTER SYSTEM"),
     ],
 )
 @pytest.mark.parametrize("binaries", servers.each_major())

@@ -39,6 +39,7 @@ def test_no_defect_uses_a_name_that_its_file_lacks(tmp_path):
             planted = file.read_text().replace(mutation.old, mutation.new)
             (tmp_path / f"{mutation.name}.py").write_text(planted)
     options = ["--isolated", "--no-cache", "--select=F821", "--output-format=concise"]
+    options.append("--target-version=py315")
     command = [sys.executable, "-m", "ruff", "check", *options, tmp_path]
     result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
     assert result.returncode == 0, result.stdout + result.stderr

@@ -16,7 +16,7 @@ WITHOUT_DEFECT = {
     "fence_evidence": 2,
     "freeze": 2,
     "guard": 12,
-    "keeper": 4,
+    "keeper": 3,
     "maintain_slots": 3,
     "measure_loss": 3,
     "prepare_primary": 12,

@@ -5,10 +5,9 @@ from threading import Barrier
 
 from click.testing import CliRunner
 
-from failoverd.cli import check_direct
 from failoverd.cli.check import check_lines, verdict_of
 from failoverd.cli.main import cli
-from failoverd.config import load as load_module
+from failoverd.config.load import load
 from tests.support.config_files import SHORT
 from tests.support.waiting_commands import healthy_status
 
@@ -28,9 +27,10 @@ def test_clusters_are_checked_concurrently_and_reported_in_order(tmp_path, monke
         barrier.wait()
         return {"ready": True, "checks": [], "of": name}
 
-    load = load_module.load
-    monkeypatch.setattr(load_module, "load", lambda file, **_: load(file, check_files=False))
-    monkeypatch.setattr(check_direct, "check_without_daemon", check)
+    monkeypatch.setattr(
+        "failoverd.cli.context.load", lambda file, **_: load(file, check_files=False)
+    )
+    monkeypatch.setattr("failoverd.cli.check.check_without_daemon", check)
     result = CliRunner().invoke(cli, ["-c", str(config), "check", "--direct", "--json"])
     assert [item["of"] for item in json.loads(result.stdout)["clusters"].values()] == names
     assert result.exit_code == 0
@@ -58,8 +58,9 @@ def test_last_line_is_the_verdict_if_a_check_fails(tmp_path, monkeypatch):
     async def check(*_):
         return {"ready": False, "checks": [passed, {**passed, "check": "lag", "verdict": "fail"}]}
 
-    load = load_module.load
-    monkeypatch.setattr(load_module, "load", lambda file, **_: load(file, check_files=False))
-    monkeypatch.setattr(check_direct, "check_without_daemon", check)
+    monkeypatch.setattr(
+        "failoverd.cli.context.load", lambda file, **_: load(file, check_files=False)
+    )
+    monkeypatch.setattr("failoverd.cli.check.check_without_daemon", check)
     result = CliRunner().invoke(cli, ["-c", str(config), "check", "--direct"])
     assert (result.exit_code, result.stdout.splitlines()[-1]) == (1, "main: The check lag fails.")

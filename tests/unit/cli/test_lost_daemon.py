@@ -15,7 +15,7 @@ from failoverd.cli.client import TimedOut, Unreachable
 from failoverd.cli.context import Context
 from failoverd.cli.daemon_link import Link
 from failoverd.cli.main import cli
-from failoverd.config import load as load_module
+from failoverd.config.load import load
 from tests.support.config_files import SHORT
 from tests.support.status_source import Source
 
@@ -24,8 +24,9 @@ from tests.support.status_source import Source
 def files(tmp_path, monkeypatch):
     config, address = tmp_path / "config.yaml", tmp_path / "socket"
     config.write_text(f"{SHORT}\ndaemon: {{state_dir: {tmp_path}, control_socket: {address}}}\n")
-    load = load_module.load
-    monkeypatch.setattr(load_module, "load", lambda file, **_: load(file, check_files=False))
+    monkeypatch.setattr(
+        "failoverd.cli.context.load", lambda file, **_: load(file, check_files=False)
+    )
     return SimpleNamespace(config=str(config), address=str(address))
 
 

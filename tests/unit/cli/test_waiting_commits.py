@@ -31,7 +31,7 @@ def test_status_without_a_daemon_names_the_safe_way_out_first(
     async def hanging_primaries(*_):
         return {"main": healthy()(PG1, 0.0)}
 
-    monkeypatch.setattr("failoverd.cli.check_direct.hanging_primaries", hanging_primaries)
+    monkeypatch.setattr("failoverd.cli.waiting_commits.hanging_primaries", hanging_primaries)
     monkeypatch.setattr("failoverd.cli.waiting_commits.DAEMON_S", 0.05)
     monkeypatch.setattr("failoverd.cli.context.Context.statuses", lambda *_, **__: [])
     folder = tmp_path_factory.mktemp("hang")

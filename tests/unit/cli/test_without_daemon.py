@@ -7,11 +7,10 @@ from dataclasses import replace
 import pytest
 from click.testing import CliRunner
 
-from failoverd.cli import check_direct
 from failoverd.cli.client import Unreachable
 from failoverd.cli.context import Context
 from failoverd.cli.main import cli
-from failoverd.config import load as load_module
+from failoverd.config.load import load
 from failoverd.core.facts.cluster import GateState
 from failoverd.core.state.effects import Redirect
 from tests.support.builders import PAIR, cut_off, dead, healthy
@@ -81,9 +80,10 @@ def test_check_warns_that_no_daemon_runs_and_still_exits_with_0(run, monkeypatch
     async def passes(*_):
         return {"ready": True, "checks": [], "objectives": []}
 
-    load = load_module.load
-    monkeypatch.setattr(load_module, "load", lambda file, **_: load(file, check_files=False))
-    monkeypatch.setattr(check_direct, "check_without_daemon", passes)
+    monkeypatch.setattr(
+        "failoverd.cli.context.load", lambda file, **_: load(file, check_files=False)
+    )
+    monkeypatch.setattr("failoverd.cli.check.check_without_daemon", passes)
     result = run("check")
     assert result.stdout.splitlines()[1].startswith("main: WARNING: no failoverd daemon responds")
     assert result.exit_code == 0
