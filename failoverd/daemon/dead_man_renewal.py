@@ -46,7 +46,7 @@ from failoverd.effects.context import ACT_LIFETIME_S, Node, host_clock_reading
 from failoverd.effects.dead_man import centiseconds
 from failoverd.transport.budget import Lane, Purpose
 from failoverd.transport.host import HostAnswer, HostExit
-from failoverd.transport.pace import STRAINED_S
+from failoverd.transport.pace import STRAINED_S, Level
 from failoverd.transport.postgres import SqlSession, connect
 
 RENEW_EVERY_S = 1.0
@@ -191,7 +191,7 @@ class DeadManRenewal:
         The old one stays on the server, so none is replaced while an earlier one is still there.
         """
         held, budget = self._watched.machine.view.report(node.name).held, node.address.budget
-        is_prompt = not (budget.is_stalled or budget.pace.is_lagging(clock.monotonic()))
+        is_prompt = not (budget.is_stalled or budget.pace.level(clock.monotonic()) >= Level.LAGGING)
         return is_prompt and held.ok and held.began_at > since
 
     def _note_pace(self, node: Node, took_s: float, lag_s: float) -> None:
@@ -206,11 +206,11 @@ class DeadManRenewal:
         This session is the only way to that host that needs no new process there.
         """
         pace, now = node.address.budget.pace, clock.monotonic()
-        if report.name == RELEASED or not pace.is_slow(now):
+        if report.name == RELEASED or pace.level(now) is Level.PROMPT:
             return False
         has_rule = self._watched.policy.max_commit_stall_s is not None
         is_stalled = has_rule and self._watched.machine.memory.is_stalled
-        is_overloaded = pace.is_overloaded(now) and not is_stalled
+        is_overloaded = pace.level(now) is Level.OVERLOADED and not is_stalled
         if report.is_starved and report.name in arming.names and is_overloaded:
             why = too_slow_text(self._watched.machine)
             self._on_lost(DeadManLost(report.name, why, is_overloaded=True))
@@ -269,7 +269,7 @@ class DeadManRenewal:
     def _is_sql_merely_slow(self, node: Node) -> bool:
         """Return whether a slow server still shows its watcher. SSH would be slower still."""
         is_busy = node.host.budget.is_overdue or node.host.budget.is_probed
-        is_slow = is_busy or node.address.budget.pace.is_slow(clock.monotonic())
+        is_slow = is_busy or node.address.budget.pace.level(clock.monotonic()) > Level.PROMPT
         is_open = self._session is not None and self._session[1].is_delivered
         return is_slow and is_open and clock.boottime() - self._watcher_seen_at < SLOW_SQL_S
 

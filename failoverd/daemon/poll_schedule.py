@@ -32,7 +32,7 @@ from failoverd.core.transitions import TWO_LOOKS_APART_S
 from failoverd.daemon.disk_space import DiskSpace
 from failoverd.probe.node import Attention
 from failoverd.transport.budget import LEAST_REST_PER_CALL, HostBudget
-from failoverd.transport.pace import SLOW_S, Pace
+from failoverd.transport.pace import SLOW_S, Level, Pace
 from failoverd.transport.ssh import SshConnectionPool
 
 HOST_LOOK_EVERY_S = 10.0
@@ -227,7 +227,7 @@ class PollSchedule:
             least_s = routine_s + (AWAIT_PACE_S if self._pace.was_last_answer_late else 0.0)
             interval_s = max(least_s, self._pace.interval_s(routine_s, now), self._host.rest_s)
         is_rested = since_s >= LEAST_REST_PER_CALL * self._host.probe_s
-        return (is_rested or self._pace.has_recovered(now)) and (
+        return (is_rested or self._pace.level(now) is Level.RECOVERED) and (
             since_s >= interval_s
             or name not in machine.memory.calibrations
             or _is_fenced_but_streaming(machine, name)
@@ -258,7 +258,7 @@ def poll_interval_s(pace: Pace, now: Instant, machine: Machine, policy: Policy) 
     is_fence_impossible = is_disarmed and not policy.fences_without_host
     if policy.bounds_unseen_writes and not is_fence_impossible:
         return policy.interval_s
-    if pace.is_prompt or not pace.is_still_slow(now):
+    if pace.is_prompt or not pace.lasting_delay_s(now):
         return policy.interval_s
     slowdown = min(LONGEST_SLOWDOWN, math.ceil(pace.lasting_delay_s(now) / SLOW_S))
     return policy.interval_s * slowdown

@@ -33,6 +33,7 @@ from failoverd.survey.comparison import ComparisonUpdater
 from failoverd.survey.completions import basis_of
 from failoverd.survey.findings import ReadinessFindings, Scope
 from failoverd.transport.budget import SLOW_PROBE_S
+from failoverd.transport.pace import Level
 
 AGAIN_AFTER_FAULT_S = 45.0
 RUNGS_EVERY_S = 300.0
@@ -355,7 +356,7 @@ class ReadinessMonitor:
         is_slow = machine.view.report(name).is_slow
         has_failed = any(check.failed and check.node == name for check in self._health.checks)
         if self.is_of_now and not has_failed:  # Nothing has changed, so a weaker sign is enough.
-            is_slow |= node.address.budget.pace.is_slow(clock.monotonic())
+            is_slow |= node.address.budget.pace.level(clock.monotonic()) > Level.PROMPT
             is_slow |= node.host.budget.probe_s > SLOW_PROBE_S
         if not is_slow or name not in self._probed:
             return False

@@ -16,6 +16,7 @@ from failoverd.effects.attempt import Attempt, failure_text
 from failoverd.effects.context import EffectContext, host_clock_reading
 from failoverd.effects.primary_record import record_arguments
 from failoverd.transport.host import HostAnswer, HostExit
+from failoverd.transport.pace import Level
 from failoverd.transport.postgres import connect
 
 ARM_LIMIT_S = 10.0
@@ -121,7 +122,7 @@ async def _is_released_by_renewals(attempt: Attempt) -> bool:
     """Wait for the release that daemon/dead_man_renewal.py sends to an overloaded primary."""
     context = attempt.context
     deadline = context.monotonic() + SLOW_RELEASE_LIMIT_S
-    if not attempt.node.address.budget.pace.is_overloaded(context.monotonic()):
+    if attempt.node.address.budget.pace.level(context.monotonic()) < Level.OVERLOADED:
         return False
     while context.monotonic() < deadline and (session := context.held(attempt.name)):
         has_answered, report = await lease_session.read_watcher(session, DISARM_LIMIT_S)

@@ -38,6 +38,7 @@ from failoverd.transport.addresses import NodeAddresses
 from failoverd.transport.budget import Lane
 from failoverd.transport.error_outcomes import CANNOT_CONNECT_NOW
 from failoverd.transport.host import LATE_S, Host
+from failoverd.transport.pace import Level
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession
 
 HESITATION_S = 0.2
@@ -285,7 +286,7 @@ class NodeProbe:
             our_fault=_event_loop_lagged(attention, lag_since(began))
             or result.fresh.outcome is Outcome.OUR_FAULT,
             installation=installation,
-            is_slow=self._budget.pace.is_still_slow(self._monotonic()),
+            is_slow=self._budget.pace.lasting_delay_s(self._monotonic()) > 0,
             is_overloaded=self._is_overloaded(),
             late_answer_at=None
             if self._late_answer_at == earlier_answer_at
@@ -294,10 +295,10 @@ class NodeProbe:
 
     def _is_overloaded(self) -> bool:
         now, pace, host = self._monotonic(), self._budget.pace, self._host.budget
-        if pace.has_recovered(now):
+        if pace.level(now) is Level.RECOVERED:
             return False
-        probe_s = host.last_probe_s if pace.is_lagging(now) else host.probe_s
-        return pace.is_overloaded(now) or probe_s > OVERLOADED_PROBE_S
+        probe_s = host.last_probe_s if pace.level(now) >= Level.LAGGING else host.probe_s
+        return pace.level(now) is Level.OVERLOADED or probe_s > OVERLOADED_PROBE_S
 
     def _note_pace(self, result: SqlRound, began: Instant, lag_s: float) -> None:
         """Record how much longer this round's answers took than the distance explains."""
@@ -314,7 +315,7 @@ class NodeProbe:
             delay_s = max(delay_s, fresh.ended_at - fresh.began_at - distance_s)
         if lag_s <= OUR_LAG_S:
             pace.note_answer(delay_s, self._monotonic())
-        if pace.is_lagging(held.ended_at):
+        if pace.level(held.ended_at) >= Level.LAGGING:
             self._host.budget.note_lagging_server(held.ended_at)
 
     async def _with_history(self, result: SqlRound) -> SqlRound:
@@ -438,7 +439,7 @@ class NodeProbe:
 
         async def look_again() -> HostReport | None:
             if self._is_host_up and await self._shows_life(began):
-                if not (pace.is_lagging(began) or self._sql.has_answered):
+                if not (pace.level(began) >= Level.LAGGING or self._sql.has_answered):
                     await asyncio.sleep(began + attention.timeout_s / 2 - self._monotonic())
                     if not self._sql.has_answered:
                         self._sql.connect_now(attention.timeout_s / 2)
@@ -472,7 +473,7 @@ class NodeProbe:
         return await self._standby_hears(since)
 
     def _is_known_slow(self, now: Instant) -> bool:
-        return self._budget.pace.is_slow(now) and not self._budget.pace.has_recovered(now)
+        return self._budget.pace.level(now) >= Level.DELAYED
 
     @property
     def _is_host_up(self) -> bool:
@@ -572,7 +573,7 @@ class NodeProbe:
         )
         began = self._monotonic()
         answer = await inspect()
-        if answer.done and self._budget.pace.is_lagging(self._monotonic()):
+        if answer.done and self._budget.pace.level(self._monotonic()) >= Level.LAGGING:
             self._host.budget.confirm_last_probe()
         self._tablespaces.note_inspection(answer)
         self._safeguards_stamp = answer.field("safeguards") or self._safeguards_stamp

@@ -40,6 +40,7 @@ from failoverd.probe.other_daemons import ACTING_DAEMON
 from failoverd.probe.subscriptions import parse_subscriptions
 from failoverd.transport.budget import MOST_UNANSWERED, Purpose
 from failoverd.transport.error_outcomes import CANNOT_CONNECT_NOW
+from failoverd.transport.pace import Level
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
 from failoverd.transport.write_check import WriteCheck
 
@@ -329,7 +330,7 @@ class SqlProbe:
         is_slow = (
             is_routine
             and self.held is not None
-            and self._address.budget.pace.is_lagging(self._monotonic())
+            and self._address.budget.pace.level(self._monotonic()) >= Level.LAGGING
         )
         try:
             if is_login_due and not is_slow:
@@ -384,7 +385,7 @@ class SqlProbe:
         """Finish the test of a new connection, and keep its session if one is needed."""
         fresh, session = connected
         needs_session = not held.ok and self._may_replace_held(held)
-        is_slow = self._address.budget.pace.is_lagging(fresh.ended_at)
+        is_slow = self._address.budget.pace.level(fresh.ended_at) >= Level.LAGGING
         if (
             fresh.ok
             and session is None
@@ -435,7 +436,7 @@ class SqlProbe:
     def _is_merely_late(self, held: Look, rounds: int) -> bool:
         """Return whether a slow server has left the session unanswered for fewer rounds."""
         is_late = held.outcome is Outcome.TIMED_OUT and self.held is not None
-        is_slow = self._address.budget.pace.is_still_slow(held.ended_at)
+        is_slow = self._address.budget.pace.lasting_delay_s(held.ended_at) > 0
         return is_late and is_slow and self._failed_rounds < rounds
 
     async def _with_lock_wait(self, server: ServerFacts, timeout_s: float) -> ServerFacts:
@@ -487,7 +488,7 @@ class SqlProbe:
         """Run the write check in a new session if possible, so that the status stays readable."""
 
         async def writer() -> SqlSession | None:
-            is_slow = self._address.budget.pace.is_lagging(self._monotonic())
+            is_slow = self._address.budget.pace.level(self._monotonic()) >= Level.LAGGING
             if self._new_session is None and self._last_fresh.ok and not is_slow:
                 self._last_fresh, self._new_session = await self._open_session(timeout_s)
             is_hanging = self._last_fresh.outcome is Outcome.TIMED_OUT
@@ -644,7 +645,11 @@ class SqlProbe:
             return answer.look, None
         self.has_answered = True
         was_reloaded = answer.row["settings_loaded"] != self._status.get("settings_loaded")
-        if reads_catalogs or was_reloaded or not self._address.budget.pace.is_slow(sent_at):
+        if (
+            reads_catalogs
+            or was_reloaded
+            or self._address.budget.pace.level(sent_at) is Level.PROMPT
+        ):
             update = self._catalogs.update
             if not await update(session, answer.row, sent_at, timeout_s, is_due=reads_catalogs):
                 self._last_login.forget()  # Logins may need that catalog too.

@@ -1,5 +1,19 @@
-"""Remember how slowly a server or a host answers, and derive timeouts and intervals from that."""
+"""Remember how slowly a server or a host answers, and derive timeouts and intervals from that.
 
+Callers compare one ordered `Level`. The last row that applies gives it.
+
+    level       condition                                         it ends with
+    PROMPT      no other row applies                              a slow answer, or strain
+    RECOVERED   an answer of the last minute was slow             that minute
+    DELAYED     the same, without 15 prompt answers since         those answers, or that minute
+    LAGGING     the server is strained, or its delay is lasting   the end of both
+    OVERLOADED  the lasting delay reaches 0.4 s, or a strained    the end of that delay or strain
+                server had one such answer in the last minute
+
+A single stall therefore reaches only DELAYED, which suspends optional work.
+"""
+
+import enum
 from collections import deque
 
 from failoverd.core.facts.values import Instant
@@ -35,6 +49,14 @@ RECOVERY_ANSWERS = 15
 """How many prompt answers in a row end the slowness."""
 
 
+class Level(enum.IntEnum):
+    PROMPT = enum.auto()
+    RECOVERED = enum.auto()
+    DELAYED = enum.auto()
+    LAGGING = enum.auto()
+    OVERLOADED = enum.auto()
+
+
 class Pace:
     """The delays of the recent answers of one server or host."""
 
@@ -63,7 +85,7 @@ class Pace:
 
     def timeout_s(self, configured_s: float) -> float:
         """Return how long to wait for an answer, provided that the host has got the request."""
-        least_s = 2 * configured_s if self.is_strained else configured_s
+        least_s = 2 * configured_s if self._is_strained else configured_s
         return max(configured_s, min(least_s, LONGEST_TIMEOUT_S), TIMEOUT_PER_DELAY * self._delay_s)
 
     @property
@@ -75,44 +97,32 @@ class Pace:
         return self._prompt_answers >= LASTING_ANSWERS
 
     @property
-    def is_strained(self) -> bool:
+    def _is_strained(self) -> bool:
         return sum(self._were_strained) >= STRAINED_ANSWERS
 
-    def is_slow(self, now: Instant) -> bool:
-        """Return whether any recent answer was slow, or the server is strained."""
-        if self.is_strained:
-            return True
-        return bool(self._slow_answers) and now - self._slow_answers[-1][0] < REMEMBERED_S
+    def _slow_delays_s(self, now: Instant) -> list[float]:
+        return sorted(delay_s for at, delay_s in self._slow_answers if now - at < REMEMBERED_S)
 
     def lasting_delay_s(self, now: Instant) -> float:
-        """Return the delay that several recent answers have reached, or 0 if few were slow."""
-        if not self.is_slow(now):
-            return 0.0
-        delays = sorted(delay_s for at, delay_s in self._slow_answers if now - at < REMEMBERED_S)
-        return delays[-LASTING_ANSWERS] if len(delays) >= LASTING_ANSWERS else 0.0
+        """Return the delay that several recent answers have reached, or 0 after a recovery."""
+        delays = self._slow_delays_s(now)
+        is_lasting = len(delays) >= LASTING_ANSWERS and self._prompt_answers < RECOVERY_ANSWERS
+        return delays[-LASTING_ANSWERS] if is_lasting else 0.0
 
-    def is_still_slow(self, now: Instant) -> bool:
-        """Return whether several answers were slow, and the latest ones show no recovery."""
-        return bool(self.lasting_delay_s(now)) and not self.has_recovered(now)
-
-    def is_lagging(self, now: Instant) -> bool:
-        """Return whether the latest answers show more than a single stall."""
-        return self.is_strained or self.is_still_slow(now)
-
-    def has_recovered(self, now: Instant) -> bool:
-        """Return whether the server was slow until recently, and answers promptly again."""
-        return self.is_slow(now) and self._prompt_answers >= RECOVERY_ANSWERS
-
-    def is_overloaded(self, now: Instant) -> bool:
-        """Return whether several answers were very slow, or one was on a strained server."""
-        delays = (delay_s for at, delay_s in self._slow_answers if now - at < REMEMBERED_S)
-        if self.is_strained:
-            return max(delays, default=0.0) >= OVERLOADED_S
-        return self.is_still_slow(now) and self.lasting_delay_s(now) >= OVERLOADED_S
+    def level(self, now: Instant) -> Level:
+        delays = self._slow_delays_s(now)
+        delay_s = max(delays, default=0.0) if self._is_strained else self.lasting_delay_s(now)
+        if delay_s >= OVERLOADED_S:
+            return Level.OVERLOADED
+        if delay_s or self._is_strained:
+            return Level.LAGGING
+        if not delays:
+            return Level.PROMPT
+        return Level.DELAYED if self._prompt_answers < RECOVERY_ANSWERS else Level.RECOVERED
 
     def interval_s(self, configured_s: float, now: Instant) -> float:
         """Return the interval of a probe that starts processes, such as a login."""
-        if not self.is_slow(now) or self.has_recovered(now):
+        if self.level(now) < Level.DELAYED:
             return configured_s
         at_first_s = min(FIRST_SLOWDOWN * configured_s, LONGEST_FIRST_INTERVAL_S)
         stretched_s = min(INTERVAL_PER_DELAY * self.lasting_delay_s(now), LONGEST_INTERVAL_S)

@@ -9,7 +9,7 @@ from failoverd.core.facts.cluster import Outcome
 from failoverd.transport.budget import Lane
 from failoverd.transport.error_outcomes import Failure
 from failoverd.transport.host import Host
-from failoverd.transport.pace import RECOVERY_ANSWERS, REMEMBERED_S, Pace
+from failoverd.transport.pace import RECOVERY_ANSWERS, REMEMBERED_S, Level, Pace
 from tests.support.waiting import until
 
 
@@ -52,15 +52,15 @@ def test_answers_that_one_stall_has_delayed_count_as_one():
     pace = Pace()
     for delay_s in (2.8, 2.5, 1.9, 0.9):
         pace.note_answer(delay_s, 100.0)
-    assert not pace.is_lagging(100.0)
+    assert pace.level(100.0) < Level.LAGGING
 
 
 def test_overload_needs_several_slow_answers_and_is_forgotten():
-    assert not paced(9, 9).is_overloaded(101.0)
-    assert paced(9, 9, 9).is_overloaded(101.0)
-    assert paced(0.1, 0.1, 0.5).is_overloaded(101.0)
-    assert not paced(0.1, 0.1, 0.3).is_overloaded(101.0)
-    assert not paced(9, 9, 9).is_overloaded(101.0 + REMEMBERED_S)
+    assert paced(9, 9).level(101.0) < Level.OVERLOADED
+    assert paced(9, 9, 9).level(101.0) is Level.OVERLOADED
+    assert paced(0.1, 0.1, 0.5).level(101.0) is Level.OVERLOADED
+    assert paced(0.1, 0.1, 0.3).level(101.0) < Level.OVERLOADED
+    assert paced(9, 9, 9).level(101.0 + REMEMBERED_S) < Level.OVERLOADED
 
 
 class HeldHost(Host):
@@ -136,3 +136,18 @@ async def test_routine_calls_take_turns_but_a_fence_and_a_suspicion_do_not_wait(
     host.may_end.set()
     assert all(answer.done for answer in await calls)
     assert host.started == 4
+
+
+@pytest.mark.parametrize(
+    ("delays_s", "level"),
+    [
+        ((0.01, 0.1, 0.1), Level.PROMPT),
+        ((0.3, *[0.01] * 15), Level.RECOVERED),
+        ((0.3, *[0.01] * 14), Level.DELAYED),
+        ((0.1, 0.1, 0.1), Level.LAGGING),
+        ((0.3, 0.3, 0.3, *[0.01] * 6), Level.LAGGING),
+        ((0.5, 0.5, 0.5, *[0.01] * 6), Level.OVERLOADED),
+    ],
+)
+def test_level_follows_the_table(delays_s, level):
+    assert paced(*delays_s).level(101.0) is level
