@@ -121,14 +121,12 @@ def _node(
 
 def _arguments(settings: NodeSettings, limits: Limits) -> dict[str, str]:
     postgres = settings.postgres
-    # Sent only if set: a host program installed by an earlier version rejects this argument.
-    unrelated = {"unrelated_managers": " ".join(postgres.unrelated_managers)}
     # Until the host has reported where PostgreSQL is installed, send only the settings that the
     # operator configured. A default could contradict what the host detects.
     has_paths = postgres.data_dir is not None and postgres.bin_dir is not None
     to_send = {"port", "socket_dir"} if has_paths else postgres.model_fields_set
     return {
-        **(unrelated if postgres.unrelated_managers else {}),
+        "unrelated_managers": " ".join(postgres.unrelated_managers),
         "data_dir": str(postgres.data_dir or ""),
         "bin_dir": str(postgres.bin_dir or ""),
         "port": str(postgres.port) if "port" in to_send else "",

@@ -14,7 +14,6 @@ from failoverd import clock
 from failoverd.config.accepted_secrets import ACCEPTED
 from failoverd.config.files import SecretMissing
 from failoverd.config.policy import password
-from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.readiness.rehearsal_results import LoginOutcome
 from failoverd.daemon.poll_schedule import sleep_until_beat
@@ -118,7 +117,5 @@ async def _try_login(client: Node, server: Node, secret: str) -> LoginOutcome | 
     logins = [replace(login, options={**login.options, "password": secret})]
     arguments = {**client.arguments, **login_arguments(logins)}
     answer = await client.host.call_in_turn("login", arguments, timeout_s=LOGINS_S)
-    if answer.outcome is Outcome.OK and not answer.done:
-        return LoginOutcome.NO_RULE  # An older host program lacks this operation.
     trials = login_trials(logins, answer)
     return None if trials is None else trials[0].outcome

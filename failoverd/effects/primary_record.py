@@ -78,8 +78,8 @@ async def record_arguments(
 def _fallback_suffix(host: str) -> str:
     """Append a name's last known address to a connection string, without putting it into effect.
 
-    The last `hostaddr` cancels the first, so an older host program uses only the name. The current
-    one removes it if the name does not resolve (host_program/watcher/vouch.sh).
+    The last `hostaddr` cancels the first, so that libpq uses the name. The watcher turns to the
+    address only if the name does not resolve (host_program/watcher/vouch.sh).
     """
     address = last_address(host)
     return address and f" hostaddr={address} host={host} hostaddr=''"

@@ -8,8 +8,8 @@ source's end.
 A standby that has not reached the source's timeline first gets its history. A promotion would not
 look for a new timeline, so that copy succeeds only once the standby has replayed past the fork.
 
-If both hosts support it, the WAL is sent as one compressed stream. Otherwise, as with the host
-program of release 0.1.0, it is sent uncompressed in chunks.
+If both hosts support it, the WAL is sent as one compressed stream. Otherwise it is sent
+uncompressed, in chunks.
 """
 
 import asyncio

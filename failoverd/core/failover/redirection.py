@@ -20,7 +20,7 @@ from failoverd.core.state.results import TARGET_DOWN, EffectFailed, Result
 
 SHUTDOWN_PAUSE_S, SHUTDOWN_CLOSE_S = 2.4, 0.7
 """How long a proxy may take to pause its clients, or else to close, when the primary's host shuts
-down. A host that an older release has set up waits only 3.5 s for the fence to begin
+down. That host waits only a few seconds for the fence to begin
 (host_program/server/host_shutdown.sh).
 """
 

@@ -5,8 +5,7 @@ from dataclasses import dataclass
 ADVICE_SEPARATOR = " To do: "
 """Separates the statement from the advice in a journal entry.
 
-This is part of the stored format and must not be reworded. The advice has no stored field of its
-own, because an older daemon refuses a record with a field that it does not know.
+This is part of the stored format and must not be reworded.
 """
 
 

@@ -184,7 +184,7 @@ class NodeJob:
     """The timeline that the node was on when it was replaced.
 
     A fenced node has one only while its successor is proved to have every synchronous commit of
-    that timeline (rule 24). An older daemon would reject a field of its own for this.
+    that timeline (rule 24).
     """
     begun: bool = False
     """Whether the rejoin process has been started on the host."""

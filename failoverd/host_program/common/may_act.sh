@@ -95,8 +95,7 @@ take_epoch() {
 		"$@"
 		return 0
 	fi
-	# Older programs read only the first line. They must not see an owner of epoch 0, because an
-	# older daemon with a new journal would be refused before it could take a higher epoch.
+	# In the stored format, the owner of epoch 0 is on a line of its own.
 	if [ "$FD_epoch" -eq 0 ]; then epoch_text=0$LINE_END$FD_owner; else epoch_text="$FD_epoch $FD_owner"; fi
 	{
 		{ [ -d "$HOST_STATE" ] || mkdir -p "$HOST_STATE"; } && printf '%s\n' "$epoch_text" >"$EPOCH_FILE.new" &&

@@ -29,7 +29,6 @@ unset PGHOST PGHOSTADDR PGPORT PGUSER PGDATABASE PGPASSWORD PGPASSFILE PGSERVICE
 : "${FD_slots=}" "${FD_inherited=}" "${FD_segments=}" "${FD_pids=}" "${FD_names_b64=}" "${FD_forgotten=}"
 : "${FD_count=}" "${FD_inline=}" "${FD_packer=}" "${FD_free_space=}" "${FD_explain_stall=}" "${FD_safeguards=}"
 : "${FD_explain_silence=}"
-# An older daemon sends FD_standbys. It is named here so that an installed program accepts it.
 : "${FD_arming=}" "${FD_sent=}" "${FD_ttl=}" "${FD_hold=}" "${FD_program=}"
 : "${FD_peers=}" "${FD_witnesses=}" "${FD_role=}" "${FD_restarts=}"
 : "${FD_source=}" "${FD_method=auto}" "${FD_history=}" "${FD_timeline=}" "${FD_slot=}" "${FD_total=}" "${FD_tablespaces=0}"

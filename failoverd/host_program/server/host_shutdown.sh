@@ -118,9 +118,8 @@ read_steps() {
 	done
 }
 
-# Succeed if the daemon's checkpoint is being written, or its fence is shutting the server down. The
-# host program of an older release leaves no other sign of these steps. Other checkpoints do not
-# count, because a busy server may write one after another.
+# Succeed if the daemon's checkpoint is being written, or its fence is shutting the server down. Other
+# checkpoints do not count, because a busy server may write one after another.
 is_finishing_work() {
 	[ "$is_standby" = no ] || return 1
 	if has_note "$GATE/checkpoint" && read_stat "/proc/$CHECKPOINTER"; then case $STATE in R | D) return 0 ;; esac; fi
