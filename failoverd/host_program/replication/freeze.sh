@@ -69,7 +69,7 @@ max_standby_streaming_delay = '0'"
 		not_done not_frozen "$(complaint "$query_output")"
 	case $query_output in
 	unwritten) not_done not_frozen "$(unwritten "$DATA/postgresql.auto.conf")" ;;
-	timeline=*position=*) [ "$FD_method" = hold ] || : "$(flush_init_forks | timeout -k 1 1.5 cat &)" ;;
+	timeline=*position=*) ;;
 	timeline=*)
 		scan
 		each_process end_receiver
@@ -80,6 +80,7 @@ max_standby_streaming_delay = '0'"
 		;;
 	*) not_done not_frozen "the server is not in recovery" ;;
 	esac
+	[ "$FD_method" = hold ] || : "$(flush_init_forks | timeout -k 1 1.5 cat &)"
 	[ "$FD_method" != hold ] || { hide_later_timelines; sync "$DATA/pg_wal/"; }
 	printf '%s\n' "$query_output"
 	say_boot

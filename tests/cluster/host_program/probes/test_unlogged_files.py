@@ -183,6 +183,26 @@ async def test_new_unlogged_sequence_works_after_a_promotion(
     assert postgres.sql(standby, "select nextval('jobs_id_seq');") == "1"
 
 
+@pytest.mark.parametrize("binaries", servers.each_major())
+async def test_new_unlogged_sequence_works_if_the_receiver_is_slow_to_stop(
+    installations, binaries, work_dir, running
+):
+    installation = installations(binaries)
+    primary = running(servers.start_primary(installation, work_dir))
+    standby = running(servers.start_standby(installation, work_dir, primary))
+    postgres.sql(primary, "create unlogged table jobs (id serial primary key); checkpoint;")
+    end = postgres.sql(primary, "select pg_current_wal_flush_lsn();")
+    replayed = f"select pg_last_wal_replay_lsn() >= '{end}';"
+    servers.wait_until(lambda: postgres.sql(standby, replayed) == "t", "it is replayed")
+    postgres.sql(standby, "select pg_wal_replay_pause();")  # This keeps the receiver running.
+    paused = "select count(*) from pg_stat_activity where wait_event = 'RecoveryPause';"
+    postgres.sql(primary, "create table later ();")
+    servers.wait_until(lambda: postgres.sql(standby, paused) == "1", "replay pauses")
+    assert (await servers.host_client(standby).act("freeze")).done
+    postgres.sql(standby, "select pg_promote();")
+    assert postgres.sql(standby, "select nextval('jobs_id_seq');") == "1"
+
+
 async def test_freeze_does_not_wait_for_a_restartpoint_that_hangs(installation, work_dir, running):
     primary = running(servers.start_primary(installation, work_dir))
     standby = running(servers.start_standby(installation, work_dir, primary))
