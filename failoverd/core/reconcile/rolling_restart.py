@@ -259,7 +259,13 @@ def _why_stop(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
     is_abandoned = plan.cancelled_by and not machine.view.report(node).host.look.ok
     if _is_reboot_under_way(machine, plan) and not is_abandoned:
         return ""
-    if plan.cancelled_by:
+    # A slow shutdown outlasts a call, and only a later call starts the primary again.
+    owes_start = (
+        plan.step is RollingStep.RESTARTING
+        and is_primary_down_on_purpose(machine)
+        and not machine.primary_report.writable
+    )
+    if plan.cancelled_by and not owes_start:
         return f"{plan.cancelled_by} cancelled it."
     return as_sentence(_cluster_problem(machine, plan, policy)) or _node_problem(machine, plan)
 

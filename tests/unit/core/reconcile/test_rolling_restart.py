@@ -132,6 +132,16 @@ def test_restart_lasts_as_long_as_the_primary_writes_its_unlogged_data():
     assert step(daemon.answered(StopAndStart, Restarted(WORDS))) is RollingStep.VERIFYING
 
 
+@pytest.mark.parametrize("primary", [says(Outcome.SHUTTING_DOWN), STOPPED])
+def test_cancelled_restart_starts_the_primary_whose_shutdown_it_has_begun(primary):
+    daemon = poll_until(stopping_primary(cluster()), RollingStep.RESTARTING)
+    daemon.told(OperatorCancelsRestart("bob"))
+    daemon.answered(StopAndStart, EffectFailed(STILL_STOPPING, WORDS))
+    assert daemon.sees(primary, cut_off(), after=2).asked(StopAndStart)
+    daemon.answered(StopAndStart, Restarted(WORDS)).sees(PRIMARY, STANDBY)
+    assert daemon.machine.rolling_restart.failure == "bob cancelled it."
+
+
 def test_progress_mentions_the_primary_only_if_it_is_in_doubt():
     def detail():
         return step_detail(daemon.machine, daemon.machine.rolling_restart, daemon.policy)
