@@ -13,11 +13,16 @@ newest_log() {
 	ls -t $logs 2>/dev/null | head -n 1
 }
 
+# Filter a server log. Two errors repeat an operator's command, which may contain a secret.
+hide_commands() { sed -E '/The failed archive command was/d; s/(recovery_end_command) \\?".*": /\1: /'; }
+
 # last_words [running]: read a server log from standard input, and print the error with which the
 # server last stopped or failed to start, with its DETAIL and HINT. The log begins with a start,
 # unless the argument is given. While the server runs, a FATAL ends only one session or helper
 # process, so it counts only if the postmaster then reports a failed process or exits.
-last_words() {
+last_words() { hide_commands | find_last_words "$@"; }
+
+find_last_words() {
 	quoted='' latest='' in_error='' stopping='' running=${1-}
 	while IFS= read -r entry || [ -n "$entry" ]; do
 		case $entry in
@@ -60,7 +65,7 @@ recent_log() {
 		timeout -k 1 1 journalctl -q -a -o cat -n "$(($1 < 2000 ? $1 : 2000))" -u "$UNIT" </dev/null
 	else
 		tail -n "$1" "$newest"
-	fi 2>/dev/null
+	fi 2>/dev/null | hide_commands
 }
 
 # Print the latest error in the log of a server that keeps running, such as its WAL receiver's.

@@ -60,6 +60,15 @@ def test_error_of_a_running_server_is_quoted_only_if_it_stopped_the_server(entri
     assert last_words(entries, "running") == quote
 
 
+def test_archive_command_is_not_quoted():
+    version_13 = (
+        "FATAL:  archive command failed with exit code 255",
+        "DETAIL:  The failed archive command was: sshpass -p hunter2 scp %p backup:",
+        "LOG:  archiver process (PID 7) exited with exit code 1",
+    )
+    assert "hunter2" not in last_words(version_13, "running")
+
+
 def last_words(entries, argument=""):
     log = "".join(f"2030-01-01 00:00:00 UTC [7] {entry}\n" for entry in entries)
     script = f"{FUNCTIONS}\nlast_words {argument}"
