@@ -9,7 +9,7 @@ MUTE=LOG_min_messages UNMUTE=log_MIN_messages MUTED_SETTINGS=''
 DROP_MUTING="/^$MUTE /,/^$UNMUTE /{/^($MUTE|restore_command|primary_conninfo|$UNMUTE) /d;}"
 
 # Print a psql script. If a reload would change a value that may hold a secret, it returns the lines that
-# must follow MUTE, and quits.
+# must follow MUTE, and quits. They must not be part of a statement, which the server may log.
 find_secret_changes() {
 	printf '%s\n' "with entry as (select distinct on (lower(name)) lower(name) as name, setting from pg_file_settings
 		where applied order by lower(name), seqno desc)
@@ -19,7 +19,7 @@ find_secret_changes() {
 	from entry where case when name = 'restore_command' or name = 'primary_conninfo' and setting ~ 'password|://[^/@]*:[^/@]*@'
 		then setting <> current_setting(name) and exists (select from pg_settings s
 			where s.name = entry.name and context = 'sighup' and source <> 'command line') end \\gset" \
-		'\if :has_secrets' "select 'muted=' || :'muted';" '\quit' '\endif'
+		'\if :has_secrets' '\echo muted=:muted' '\quit' '\endif'
 }
 
 # print_reload COMMAND...: print a script that reloads, unless that would log a secret, and then runs the

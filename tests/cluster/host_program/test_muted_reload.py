@@ -1,4 +1,4 @@
-"""A reload by failoverd applies a value that holds a secret without logging it."""
+"""A secret in a server's settings is not logged by our reloads, nor quoted from its log."""
 
 import pytest
 
@@ -52,6 +52,19 @@ async def test_end_of_a_hold_does_not_log_restore_command(standby, is_inherited)
     servers.wait_until(lambda: postgres.sql(standby, source).endswith(name), "the second reload")
 
 
+@pytest.mark.parametrize("command", [b"false", b"false caf\xe9"], ids=["ASCII", "Latin-1"])
+async def test_secret_is_never_sent_as_a_statement(standby, command):
+    postgres.stop(standby)
+    inherit(standby, "log_statement = all")
+    with (standby.data_dir / "postgresql.conf").open("ab") as file:
+        file.write(b"restore_command = 'KEY=%s %s'\n" % (SECRET.encode(), command))
+    servers.start(standby)
+    host = servers.host_client(standby)
+    assert (await host.act("freeze", method="hold")).done
+    assert (await host.act("thaw", forgotten="yes")).done
+    assert_log_is_clean_and_on(standby)
+
+
 async def test_thaw_does_not_log_a_password_in_primary_conninfo(standby):
     conninfo = f"{show(standby, 'primary_conninfo')} password={SECRET}"
     postgres.sql(standby, f"alter system set primary_conninfo = {sql_literal(conninfo)};")
@@ -79,3 +92,13 @@ async def test_probe_removes_the_lines_of_an_interrupted_reload(standby):
     assert "restore_command" not in settings.read_text()
     assert (show(standby, "restore_command"), show(standby, "work_mem")) == (COMMAND, "7MB")
     assert_log_is_clean_and_on(standby)
+
+
+async def test_status_quotes_a_failed_recovery_end_command_without_its_text(standby):
+    postgres.stop(standby)
+    inherit(standby, as_line("recovery_end_command", f'KEY="{SECRET}"; exit 127'))
+    servers.start(standby)
+    postgres.sql(standby, "select pg_promote(false);")
+    servers.wait_until(lambda: not (standby.data_dir / "postmaster.pid").exists(), "it stops")
+    answer = await servers.host_client(standby).call("status", server_log=str(standby.log))
+    assert answer.field("last_error") == "FATAL: recovery_end_command: command not found"
