@@ -72,8 +72,8 @@ _PLACEHOLDERS = {
 _NAME = re.compile(r"[a-z][a-z0-9_]*")
 
 
-NEWER_ARGUMENTS = frozenset({"subscriptions"})
-"""The arguments that the installed program of the previous release does not know.
+NEWER_ARGUMENTS = frozenset({"explain_silence", "subscriptions", "taken_from"})
+"""The arguments that an installed program may not know, although `is_outdated` accepts its status.
 
 They are sent after an empty FD_program line, because that program refuses an unknown argument
 before the line, and skips one after it. Every operation must therefore also work without them.

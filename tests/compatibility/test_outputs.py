@@ -308,4 +308,4 @@ def test_host_program_protocol_is_compatible(still_there):
 def test_arguments_added_since_the_previous_release_are_listed_as_newer():
     """An installed program rejects an unknown argument, unless it comes after the known ones."""
     outputs = json.loads(Path(__file__).with_name("outputs.json").read_text())
-    assert names() - set(outputs["host program"]["arguments"]) == NEWER_ARGUMENTS
+    assert names() - set(outputs["host program"]["arguments"]) <= NEWER_ARGUMENTS

@@ -79,6 +79,17 @@ def test_previous_releases_program_answers_this_daemon(file):
     assert "no data directory at /nowhere/data" in ask(file, REQUEST, request).stdout.decode()
 
 
+@pytest.mark.parametrize("name", ["explain_silence", "taken_from"])
+def test_program_with_a_current_status_is_not_sent_an_argument_that_it_refuses(file, name):
+    """The program of 0.4.0 lacks these, but its status is like that of 0.5.0.
+
+    It would pass every probe, and refuse the first one after the primary has failed.
+    """
+    file.write_text(file.read_text().replace(f" {name} ", " ", 1))
+    request = program({**PLAIN, name: ""})
+    assert "no data directory at /nowhere/data" in ask(file, REQUEST, request).stdout.decode()
+
+
 OTHER_COMMANDS = {
     "a shell": "sh",
     "nothing at all": "",
