@@ -115,14 +115,15 @@ def setup(obj: Context, /, *, undo: bool, move_aside: bool, **typed: Any) -> Non
             request = UndoRequest(
                 file, options.hosts, options.cluster, options.to_print, options.verbose
             )
-            sys.exit(undo_setup(request, agreed, functools.partial(_end_daemon, obj)))
+            try:  # Around the whole command, this handler would import its module at every exit.
+                sys.exit(undo_setup(request, agreed, functools.partial(_end_daemon, obj)))
+            except PartialUndoError as error:
+                fail(str(error), EXIT_USAGE)
         with reporting_daemon_failure(Shell("")):
             link = Link(obj, verbose=options.verbose)
             add = functools.partial(add_host, link, move_aside=move_aside)
             status = set_up(options, agreed, add, link)
         sys.exit(status)
-    except PartialUndoError as error:
-        fail(str(error), EXIT_USAGE)
     except SetupError as error:
         fail(str(error))
     except OSError as error:

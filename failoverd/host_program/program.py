@@ -89,9 +89,15 @@ def shell_files() -> Mapping[str, Path]:
     return by_stem
 
 
+@functools.cache
+def _file_texts() -> Mapping[str, str]:
+    """Read all files at once, because a package upgrade may replace or remove them later."""
+    return {name: file.read_text() for name, file in shell_files().items()}
+
+
 def shell_text(name: str) -> str:
     """Return the text of the *.sh file with this stem, with its placeholders filled in."""
-    text = shell_files()[name].read_text()
+    text = _file_texts()[name]
     for placeholder, value in _PLACEHOLDERS.items():
         text = text.replace(placeholder, value)
     return text
@@ -124,7 +130,7 @@ def source_for(verb: str) -> str:
 
 def utilities_for(script: str) -> str:
     """Return the functions of utilities.sh that a script outside the host program needs."""
-    text = _COMMENT.sub("", shell_files()["utilities"].read_text())
+    text = _COMMENT.sub("", _file_texts()["utilities"])
     functions = {function[1]: function[0] for function in _FUNCTION.finditer(text)}
     words_in = {name: frozenset(_WORD.findall(body)) for name, body in functions.items()}
     needed = _reachable(set(_WORD.findall(_COMMENT.sub("", script))), words_in)
@@ -254,14 +260,14 @@ def installed(
         "AMONG_address": " ".join(addresses),
         "AMONG_interface": " ".join(interfaces),
     }
-    gate = shell_files()["installed"].read_text()
+    gate = _file_texts()["installed"]
     lines = "".join(f"{name}={shlex.quote(value)}\n" for name, value in constants.items())
     return _HEAD + lines + gate + source()
 
 
 def start_gate() -> str:
     """Return the text of failoverd-start-gate and its watcher, which is the same on every host."""
-    gate = shell_files()["standalone_gate"].read_text()
+    gate = _file_texts()["standalone_gate"]
     gate = gate.replace("# @UTILITIES@\n", utilities_for(gate))
     # Without the digest, the text changes only when the gate or the watcher does.
     return gate + source_for("dead_man_watch").replace(digest(), "")

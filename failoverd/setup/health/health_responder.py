@@ -194,7 +194,7 @@ def responder_step(gate: StartGate, address: str) -> Step:
         "standby_file": "/var/lib/failoverd-health/standby", "gate_file": gate.drop_in,
     }  # fmt: skip
     program = responder_program({**variables, "role": ACCOUNT, "unit": f"{gate.unit}.service"})
-    python, server_program = member.host.python, Path(health_server.__file__).read_text()
+    python, server_program = member.host.python, read_scripts("health/health_server.py")
     service = RESIDENT_SERVICE if python else REQUEST_SERVICE
     accept = "Accept=no" if python else ACCEPT_EACH_REQUEST
     arguments = {
