@@ -155,11 +155,15 @@ reload() {
 
 # Replace the configuration file with one that holds the active settings, and keep the original next
 # to it. Set RETURNS to the PID of a detached process that restores the original, even if this one
-# dies. After a power cut, the next action restores it.
+# dies. After a power cut, the next action restores it. The copy includes a restore_command that a hold
+# or a bypass overrides, because this reload may be the one that ends that.
 lend_configuration() {
 	in_force=$(printf '%s\n' "show config_file;
-		select name || ' = ''' || replace(replace(setting, '\\', '\\\\'), '''', '''''') || '''' from pg_settings
-		where source = 'configuration file' and sourcefile not like '%/postgresql.auto.conf'" | sql) || return 1
+		select name || ' = ''' || replace(replace(setting, '\\', '\\\\'), '''', '''''') || '''' from (
+			select name, setting from pg_settings where source = 'configuration file' and sourcefile not like '%/postgresql.auto.conf'
+			union all (select name, f.setting from pg_file_settings f join pg_settings s using (name)
+				where name = 'restore_command' and s.sourcefile like '%/postgresql.auto.conf' and f.sourcefile <> s.sourcefile
+				order by seqno desc limit 1)) as lent" | sql) || return 1
 	lent=$(first_line "$in_force")
 	{
 		printf '%s\n' "$in_force" | sed '1s/.*/# A temporary copy of the active settings, written by failoverd. The original has the suffix .failoverd./' >"$lent.new" &&

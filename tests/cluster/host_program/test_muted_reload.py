@@ -65,6 +65,18 @@ async def test_secret_is_never_sent_as_a_statement(standby, command):
     assert_log_is_clean_and_on(standby)
 
 
+async def test_end_of_a_hold_returns_restore_command_despite_an_error_in_its_file(standby):
+    postgres.stop(standby)
+    inherit(standby, as_line("restore_command", COMMAND))
+    servers.start(standby)
+    inherit(standby, "obsolete = 1")
+    host = servers.host_client(standby)
+    assert (await host.act("freeze", method="hold")).done
+    assert (await host.act("thaw", forgotten="yes")).done
+    assert show(standby, "restore_command") == COMMAND
+    assert_log_is_clean_and_on(standby)
+
+
 async def test_thaw_does_not_log_a_password_in_primary_conninfo(standby):
     conninfo = f"{show(standby, 'primary_conninfo')} password={SECRET}"
     postgres.sql(standby, f"alter system set primary_conninfo = {sql_literal(conninfo)};")
