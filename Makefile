@@ -1,5 +1,7 @@
 # Needs git, make and Python 3.15 with venv; everything else is fetched into .venv.
 PYTHON ?= python3
+# It only creates .venv. The scripts in packaging/ would take it for a Python with the build tools.
+unexport PYTHON
 BIN := .venv/bin
 # uv is much faster than pip. pip is the fallback if only its configuration can reach the index.
 UV := VIRTUAL_ENV=.venv $(BIN)/uv
@@ -101,7 +103,7 @@ qualify-report: .venv/ready ## print how much of `make qualify` has passed, and 
 	$(QUALIFY) --report
 
 release: .venv/ready ## build the packages from a clean tree, twice, into dist/VERSION, and say how much of `make qualify` was run
-	PYTHON= packaging/release
+	packaging/release
 
 clean: ## remove the virtual environment and caches
 	rm -rf .venv .mypy_cache .ruff_cache .pytest_cache .cache

@@ -47,6 +47,7 @@ class Obstacle(enum.Enum):
     OTHER_STANDBY = "another standby did not return from its restart for the copy"
     NO_PLUGIN = "the standby lacks its output plugin"
     OLD_PROGRAM = "an installed host program is too old to copy slots"
+    """Only the journals of older releases contain this name."""
     NO_RESTART = "the standby would not start again"
     NO_ROOM = "the standby's max_replication_slots is too low"
     AHEAD = "its consumer may have received WAL that the new primary lacks"

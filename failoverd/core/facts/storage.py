@@ -49,8 +49,8 @@ class Marks(typing.TypedDict, total=False):
     added: bool
     """Whether the field is newer than its class.
 
-    It is then written only if it differs from its default, because an older daemon rejects a record
-    with an unknown field.
+    It is then written only if it differs from its default, because the previous release rejects a
+    record with an unknown field.
     """
     omitted: bool
     """Whether the field is never written, because it is only displayed and decides nothing."""
