@@ -105,7 +105,7 @@ select (select system_identifier::text from pg_control_system()) as system_ident
                (array_agg(coalesce(backend_xid::text::int8,
                                    (date_part('epoch', xact_start) * 1000000)::int8)
                           order by xact_start, backend_xid::text::int8))[1] as xid,
-               extract(epoch from now() - min(query_start))::float8 as age
+               extract(epoch from now() - min(greatest(query_start, xact_start)))::float8 as age
           from pg_stat_get_activity(null)
          where wait_event = 'SyncRep' and not pg_is_in_recovery()
            and (current_setting('synchronous_standby_names') <> '' or pg_conf_load_time()

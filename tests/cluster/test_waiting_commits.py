@@ -54,6 +54,16 @@ async def test_age_of_a_wait_is_that_of_its_statement_and_not_of_its_transaction
             assert 0 < (await poll()).waiting_s < time.monotonic() - began - 1
 
 
+async def test_age_of_a_wait_omits_the_earlier_transactions_of_a_procedure(cluster):
+    require(cluster.pg1, "absent")
+    async with sql_probe(cluster.pg1) as poll:
+        await poll()
+        began = time.monotonic()
+        with session(cluster.pg1, f"do $$ begin perform pg_sleep(1); commit; {INSERT}; end $$"):
+            await_waiters(cluster.pg1)
+            assert 0 < (await poll()).waiting_s < time.monotonic() - began - 1
+
+
 @pytest.mark.parametrize("by", ["poll", "host"])
 async def test_weaker_setting_releases_commits_although_the_standby_is_idle(cluster, by):
     primary, weaker = cluster.pg1, "ANY 1 (pg2, absent)"

@@ -327,7 +327,10 @@ class ServerFacts:
     COMMIT PREPARED has no ID, and is identified by its start in microseconds since 1970.
     """
     waiting_s: float = stored(0.0, added=True)
-    """For how long the oldest of the statements that wait for a standby has been running."""
+    """For how long the oldest of the statements that wait for a standby has been running.
+
+    A procedure counts from the start of its current transaction.
+    """
     slot_settings: SlotSettings | None = stored(None, added=True)
     is_replaying: bool = stored(False, added=True)
     """Whether a standby needs no WAL receiver yet, because it has WAL on disk or in an archive."""
