@@ -309,7 +309,7 @@ def test_upgrade_and_downgrade_leave_nothing_of_the_other_python(tmp_path, packa
 
 
 def test_documented_virtualenv_install_works(tmp_path):
-    commands = block("manual-setup.md", "python3.15 -m venv /opt/failoverd", __file__)
+    commands = block("manual-setup.md", "python3.15 -m venv --clear /opt/failoverd", __file__)
     after = "failoverd --version; getent group failoverd; systemd-analyze verify failoverd.service"
     output = in_a_copy_of_this_machine(tmp_path, f"cd {CHECKOUT}\n{commands}{after}")
     assert f"failoverd, version {__version__}\nfailoverd:x:" in output
