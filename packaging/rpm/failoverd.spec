@@ -79,7 +79,7 @@ sh /usr/share/failoverd/removal-notice || :
 %postun
 # After a removal or a downgrade, no daemon would tell the keeper's service about a new primary.
 if [ -d /run/failoverd.keeper ] && ! grep -qs failoverd-keeper /usr/lib/systemd/system/failoverd.service; then
-	systemctl stop failoverd-keeper.service || :
+	[ "$(systemctl is-active failoverd-keeper.service)" = inactive ] || systemctl stop failoverd-keeper.service || :
 	rm -rf /run/failoverd.keeper || :
 fi
 [ ! -d /run/systemd/system ] || systemctl daemon-reload || :

@@ -176,10 +176,7 @@ def _refuse_for_node(
     if refusal := _why_not_to_confirm_now(machine, policy):
         return refusal
     if node != machine.memory.primary:
-        return (
-            f"the failover needs confirmation that {machine.memory.primary} is off, but you named"
-            f" {node}"
-        )
+        return f"only the primary, {machine.memory.primary}, can be confirmed as off, not {node}"
     if alive := _why_primary_may_run(machine, policy):
         return alive
     if machine.promotion_requested:

@@ -219,6 +219,9 @@ def test_package_removal_names_the_hosts_unless_setup_was_undone(tmp_path):
     assert "synchronous_standby_names" not in notice()
     (tmp_path / "config.yaml").write_text("    synchronous: strict\n")
     assert "alter system set synchronous_standby_names = ''" in notice()
+    assert "already run" not in notice()
+    (tmp_path / "setup.json").unlink()
+    assert notice().startswith("If you have already run `failoverd setup --undo`")
 
 
 @pytest.mark.parametrize(
