@@ -5,7 +5,7 @@ A timer is a field with the mark `timer` (facts/storage.py), or a deadline that 
 
 from dataclasses import replace
 
-from failoverd.core.diagnosis.diagnosis import stopped_long_enough_at
+from failoverd.core.diagnosis.diagnosis import early_failure_at
 from failoverd.core.facts.storage import RETRY, MarkedFields
 from failoverd.core.facts.values import Instant, NodeName, Now, in_seconds, is_due
 from failoverd.core.failover.adoption import awaits_evidence
@@ -32,10 +32,10 @@ def wake_at(machine: Machine, now: Now, policy: Policy) -> Instant | None:
     ends = (period.until for period in periods if period is not None)
     deadlines += [in_seconds(now, max(0.0, until - now.wall)) for until in ends]
     match machine.state:
-        case states.Suspect():
-            stopped_until = stopped_long_enough_at(machine.memory, policy)
-            if stopped_until is not None and stopped_until > now.monotonic:
-                deadlines.append(stopped_until)
+        case states.Suspect(diagnosis=diagnosis):
+            failed_at = early_failure_at(diagnosis, machine.memory, policy)
+            if failed_at is not None and failed_at > now.monotonic:
+                deadlines.append(failed_at)
         case states.Fencing(confirmed=proof) if proof is not None:
             deadlines.append(now.monotonic)
         case states.Settling(until=until):

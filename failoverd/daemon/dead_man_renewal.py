@@ -3,8 +3,9 @@
 A renewal makes no decision, so it does not wait for a poll and is not journaled. It travels over
 SQL, and over SSH whenever that is not acknowledged.
 
-While no renewal is acknowledged, the daemon asks the watcher through the witnesses to keep the
-lease. Otherwise the watcher would take a cut link for a dead daemon, and release it.
+While no renewal is acknowledged, the daemon keeps creating the hold on the witnesses. Otherwise the
+watcher would take a cut link for a dead daemon, and release the lease. A sized lease always has its
+holds, because they shorten its proof.
 
 Each renewal carries a time that the host has just reported, and counts from then. Once the host's
 replies stop, nothing that the daemon sends can therefore postpone the expiry.
@@ -19,22 +20,27 @@ from dataclasses import replace
 from failoverd import clock
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.dead_man import (
+    HOLD_LANDS_WITHIN_S,
     Arming,
     HostClockReading,
     Phase,
     Renewals,
     after_acknowledgment,
     after_request,
+    after_sized_request,
     after_unwatched_answer,
     is_watcher_missing,
     sent_by_host_clock,
+    with_hold_by,
 )
-from failoverd.core.facts.values import Instant
+from failoverd.core.facts.reserved_names import HOLD_SUFFIX
+from failoverd.core.facts.values import Instant, NodeName
 from failoverd.core.facts.watcher_report import RELEASED, WatcherReport
-from failoverd.core.reconcile.dead_man_conditions import too_slow_text
+from failoverd.core.reconcile.dead_man_conditions import can_lengthen_lease, too_slow_text
 from failoverd.core.reconcile.dead_man_lease import (
     arming_to_renew,
     is_worth_holding,
+    sized_grant_s,
     skips_renewals,
 )
 from failoverd.core.state.events import DeadManLost
@@ -55,7 +61,10 @@ RESUME_WITHIN_S = 0.1
 """How soon renewals resume when a failover is abandoned. The lease may be about to expire."""
 
 HOLD_EVERY_S = 5.0
-"""How often a request to keep the lease is left on the witnesses. The watcher looks every 10 s."""
+"""How often a hold is created on the witnesses while the primary is out of reach, or one fails."""
+
+NEAR_S = 0.1
+"""A short lease needs this round trip to each node, so that the watcher logs in within a second."""
 
 FRESH_S = 1.5
 """How old an acknowledgment over SQL, or a reading of the host's clock, may be to be used."""
@@ -97,6 +106,9 @@ class DeadManRenewal:
         """When the first renewal since the last acknowledgment went unanswered."""
         self._held_at = Instant(math.inf)
         """When the host last acknowledged a renewal, or the witnesses were asked instead."""
+        self._hold_tried_at = Instant(-math.inf)
+        self._round_trips_s: dict[NodeName, float] = {}
+        """The quickest poll of each node."""
         self._names: frozenset[str] = frozenset()
         """The ID of the switch that `renewals.unwatched_since` is about."""
 
@@ -150,13 +162,30 @@ class DeadManRenewal:
     def _is_leader(self) -> bool:
         return self._watched.leadership.may_act()
 
-    def _note_request(self, node: Node, stamped_at: Instant) -> bool:
+    def _note_request(self, node: Node, stamped_at: Instant, grant_s: float | None = None) -> bool:
         """Count a renewal as sent, or return False if a failover has begun in the meantime."""
         arming = self._arming
         if arming is None or arming.node != node.name:
             return False
-        self.renewals = after_request(self.renewals, stamped_at)
+        if grant_s is None:
+            self.renewals = after_request(self.renewals, stamped_at)
+        else:
+            self.renewals = after_sized_request(self.renewals, stamped_at, grant_s)
         return True
+
+    def _grant_s(self, node: Node, report: WatcherReport) -> float | None:
+        """Return the length of the next renewal, if the watcher shows a lease that allows one."""
+        arming, machine = self._arming, self._watched.machine
+        if arming is None or report.name not in arming.names:
+            return None
+        for name in (arming.node, *arming.standbys):
+            look = machine.view.report(name).held
+            took_s = look.ended_at - look.began_at if look.ok else math.inf
+            self._round_trips_s[name] = min(took_s, self._round_trips_s.get(name, math.inf))
+        is_near = all(self._round_trips_s[n] < NEAR_S for n in (arming.node, *arming.standbys))
+        pace, now = node.address.budget.pace, clock.monotonic()
+        is_quick = pace.level(now) < Level.OVERLOADED and not pace.lasting_delay_s(now)
+        return sized_grant_s(arming, machine, is_prompt=is_near and is_quick)
 
     async def _renew_over_sql(self, arming: Arming, node: Node) -> None:
         session = await self._open_session(node)
@@ -174,9 +203,11 @@ class DeadManRenewal:
             self._note_pace(node, self._watcher_seen_at - asked_at, lag_s)
         if report is not None and self._must_release(arming, node, report):
             await lease_session.request_release(session, arming.epoch, report, RENEW_LIMIT_S)
-        elif report is not None and self._note_request(node, clock.boottime()):
-            await lease_session.renew(session, arming.epoch, report, RENEW_LIMIT_S)
-        if report is None or report.is_stalled or report.name not in arming.names:
+        elif report is not None:
+            grant_s = self._grant_s(node, report)
+            if self._note_request(node, clock.boottime(), grant_s):
+                await lease_session.renew(session, arming.epoch, report, RENEW_LIMIT_S, grant_s)
+        if report is None or report.is_stalled(arming.ttl_s) or report.name not in arming.names:
             if has_answered:
                 self._note_unwatched(arming, asked_at)
         elif report.is_renewed:
@@ -211,6 +242,7 @@ class DeadManRenewal:
         has_rule = self._watched.policy.max_commit_stall_s is not None
         is_stalled = has_rule and self._watched.machine.memory.is_stalled
         is_overloaded = pace.level(now) is Level.OVERLOADED and not is_stalled
+        is_overloaded = is_overloaded and not can_lengthen_lease(self._watched.machine)
         if report.is_starved and report.name in arming.names and is_overloaded:
             why = too_slow_text(self._watched.machine)
             self._on_lost(DeadManLost(report.name, why, is_overloaded=True))
@@ -286,18 +318,43 @@ class DeadManRenewal:
         return arming.phase is Phase.ASKED and is_open and is_slow
 
     async def _hold_through_witnesses(self, arming: Arming, _: Node) -> None:
-        if self._held_at == math.inf:
-            self._held_at = clock.boottime()
-        if clock.boottime() - self._held_at < HOLD_EVERY_S:
-            return
-        watched = self._watched
-        self._held_at, nodes = clock.boottime(), watched.nodes
-        if not is_worth_holding(arming, watched.machine, clock.now(), watched.policy):
-            return
-        arguments = {"arming": arming.marker}
+        nodes = self._watched.nodes
         async with asyncio.TaskGroup() as group:
-            for name in sorted(arming.standbys & nodes.keys()):
-                group.create_task(self._ask(nodes[name], "dead_man_hold", arguments))
+            for name in sorted(self._witnesses_to_hold(arming) & nodes.keys()):
+                group.create_task(self._hold(arming, nodes[name]))
+
+    def _witnesses_to_hold(self, arming: Arming) -> frozenset[NodeName]:
+        machine, now = self._watched.machine, clock.boottime()
+        self._held_at = min(self._held_at, now)
+        if now - self._held_at >= HOLD_EVERY_S:
+            self._held_at = now
+            is_needed = is_worth_holding(arming, machine, clock.now(), self._watched.policy)
+            return arming.standbys if is_needed else frozenset()
+        is_renewed = now - self._sql_acknowledged_at < FRESH_S
+        is_due = is_renewed and now - self._hold_tried_at >= HOLD_EVERY_S
+        if not is_due or sized_grant_s(arming, machine, is_prompt=True) is None:
+            return frozenset()
+        servers = {name: machine.view.server(name) for name in arming.standbys}
+        hold = arming.marker + HOLD_SUFFIX
+        return frozenset(
+            n for n, server in servers.items() if server and hold not in server.markers
+        )
+
+    async def _hold(self, arming: Arming, witness: Node) -> None:
+        """Create the hold on a witness, and record by when that has happened, if at all."""
+        asked_at = self._hold_tried_at = clock.boottime()
+        status = await self._ask(witness, "dead_man_status", {})
+        reading = host_clock_reading(status, asked_at, clock.boottime()) if status.done else None
+        if reading is None or self._arming is None:
+            return
+        earlier = self.renewals.held_by.get(witness.name, asked_at)
+        latest = Instant(clock.boottime() + HOLD_LANDS_WITHIN_S)
+        self.renewals = with_hold_by(self.renewals, witness.name, latest)
+        expires = centiseconds(reading.uptime_s + ACT_LIFETIME_S)
+        arguments = {"arming": arming.marker, "boot_id": reading.boot_id, "expires": expires}
+        if (await self._ask(witness, "dead_man_hold", arguments)).done:
+            done_at = max(earlier, clock.boottime())
+            self.renewals = with_hold_by(self.renewals, witness.name, done_at)
 
     def _reading(self, node: Node) -> HostClockReading | None:
         if self._clock is None or self._clock[0] is not node:

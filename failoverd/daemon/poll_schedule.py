@@ -256,7 +256,8 @@ def poll_interval_s(pace: Pace, now: Instant, machine: Machine, policy: Policy) 
     """
     is_disarmed = policy.dead_man is not None and machine.dead_man is None
     is_fence_impossible = is_disarmed and not policy.fences_without_host
-    if policy.bounds_unseen_writes and not is_fence_impossible:
+    may_lose = policy.bounds_unseen_writes and not machine.memory.are_commits_protected
+    if may_lose and not is_fence_impossible:
         return policy.interval_s
     if pace.is_prompt or not pace.lasting_delay_s(now):
         return policy.interval_s

@@ -68,8 +68,8 @@ async def arm(effect: ArmDeadMan, context: EffectContext) -> DeadManArmed:
     )
     name, marked = answer.field("arming"), answer.field("marked") == "1"
     supervised = answer.field("supervised") == "yes"
-    evidence = attempt.evidence(sentence)
-    return DeadManArmed(name, armed_for, reading, evidence, marked, witnesses, supervised)
+    evidence, is_sized = attempt.evidence(sentence), answer.field("sized") == "yes"
+    return DeadManArmed(name, armed_for, reading, evidence, marked, witnesses, supervised, is_sized)
 
 
 async def _lease_arguments(effect: ArmDeadMan, attempt: Attempt) -> dict[str, str]:
@@ -81,6 +81,7 @@ async def _lease_arguments(effect: ArmDeadMan, attempt: Attempt) -> dict[str, st
         **await record_arguments(attempt, context.memory.timeline, peers),
         "witnesses": " ".join(sorted(effect.standbys)),
         "slots": " ".join(sorted(outdated)),
+        "mode": "sized" if context.memory.are_commits_protected else "",
     }
 
 

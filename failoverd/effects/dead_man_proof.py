@@ -14,11 +14,12 @@ from failoverd.core.facts.dead_man import (
     FROZEN_WITHIN_S,
     Arming,
     expires_at,
+    last_asked_at,
     renewed_until,
     watched_until,
 )
 from failoverd.core.facts.evidence import FenceProof, ProofKind
-from failoverd.core.facts.reserved_names import MARKER_SLOT
+from failoverd.core.facts.reserved_names import HOLD_SUFFIX, MARKER_SLOT
 from failoverd.core.facts.values import Instant, NodeName
 from failoverd.core.failover.dead_man_fence import is_same_server_run
 from failoverd.core.leadership import frozen_slot
@@ -53,7 +54,8 @@ IS_DETACHED = """
 select pg_is_in_recovery() and current_setting('primary_slot_name') = $1
        and (select system_identifier::text from pg_control_system()) = $2
        and not exists (select from pg_stat_wal_receiver) as frozen,
-       exists (select from pg_replication_slots where slot_name = $3) as marked
+       exists (select from pg_replication_slots where slot_name = $3) as marked,
+       exists (select from pg_replication_slots where slot_name = $4) as held
 """
 
 
@@ -76,12 +78,13 @@ async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
         # Monotonic time stands still during a suspend, which can only make this later.
         inherited_at = Instant(context.boottime() - (context.monotonic() - inherited_at))
     renewed = renewed_until(arming, context.renewals, inherited_at)
-    expiry = expires_at(arming, renewed, await _detached_since(arming, attempt))
+    asked = await _last_asked(arming, attempt, inherited_at)
+    expiry = expires_at(arming, renewed, asked, context.renewals.sized_until)
     is_watched = max(expiry, context.boottime()) < watched_until(arming, context.renewals)
     if not is_watched:
         await _check_views(arming, attempt)
     await _wait_for_expiry(expiry, effect, attempt, _expire_early(arming, renewed, effect, attempt))
-    if problem := await _undetached_witness(arming, attempt):
+    if isinstance(problem := await _read_witnesses(arming, attempt), str):
         raise NoProof(f"{problem}, so it may have kept the old primary running")
     if is_watched and context.boottime() >= watched_until(arming, context.renewals):
         await _check_views(arming, attempt)
@@ -135,17 +138,22 @@ async def _check_views(arming: Arming, attempt: Attempt) -> None:
             raise NoProof(problem)
 
 
-async def _detached_since(arming: Arming, attempt: Attempt) -> Mapping[NodeName, Instant]:
-    """Wait until every witness is detached, and return a time by which each one was."""
+async def _last_asked(
+    arming: Arming, attempt: Attempt, inherited_at: Instant | None
+) -> Mapping[NodeName, Instant]:
+    """Wait until every witness is detached, and return when each can last have granted time."""
     context = attempt.context
     await asyncio.gather(*map(_free_from_archive, map(attempt.at, sorted(arming.standbys))))
     deadline = context.boottime() + FROZEN_WITHIN_S
-    while problem := await _undetached_witness(arming, attempt):
+    while isinstance(held := await _read_witnesses(arming, attempt), str):
         if context.boottime() >= deadline:
-            raise NoProof(f"{problem}, so it may still keep the old primary running")
+            raise NoProof(f"{held}, so it may still keep the old primary running")
         await asyncio.sleep(LOOK_EVERY_S)
     now = context.boottime()
-    return {name: context.frozen_at.get((name, attempt.epoch), now) for name in arming.standbys}
+    asked = {name: context.frozen_at.get((name, attempt.epoch), now) for name in arming.standbys}
+    for name in held if arming.is_sized else ():
+        asked[name] = last_asked_at(name, asked[name], context.renewals, inherited_at)
+    return asked
 
 
 async def _free_from_archive(witness: Attempt) -> None:
@@ -159,8 +167,8 @@ async def _free_from_archive(witness: Attempt) -> None:
         await bypass_archive(witness, position, is_guaranteed=bool(guarantee and guarantee.kept))
 
 
-async def _undetached_witness(arming: Arming, attempt: Attempt) -> str:
-    """Describe a witness that could still vouch, or return "" if all are seen to be detached.
+async def _read_witnesses(arming: Arming, attempt: Attempt) -> frozenset[NodeName] | str:
+    """Return the witnesses that still have the hold, or describe one that could still vouch.
 
     One that someone has promoted counts as detached, because no later timeline extends a lease.
     Raises NoProof if a detached witness lacks the lease's marker.
@@ -170,20 +178,19 @@ async def _undetached_witness(arming: Arming, attempt: Attempt) -> str:
         return f"{they(removed, 'is', 'are')} no longer in the configuration"
     slot, marker = frozen_slot(attempt.epoch, context.owner), MARKER_SLOT + min(arming.names)
     identifier = context.memory.system_identifier
-    answers = await asyncio.gather(
-        *(attempt.at(name).select(IS_DETACHED, slot, identifier, marker) for name in names)
-    )
+    arguments = (slot, identifier, marker, marker + HOLD_SUFFIX)
+    answers = await asyncio.gather(*(attempt.at(n).select(IS_DETACHED, *arguments) for n in names))
     for name, answer in zip(names, answers, strict=True):
         if not answer.ok:
             return f"{name} is not responding"
         if not (answer.row["frozen"] or name in context.memory.promoted_nodes):
             return f"{name} is not disconnected from the old primary"
     for name, answer in zip(names, answers, strict=True):
-        result = f"frozen={answer.row['frozen']} marked={answer.row['marked']}"
+        result = " ".join(f"{key}={answer.row[key]}" for key in ("frozen", "marked", "held"))
         attempt.runs.add_sql(name, IS_DETACHED, answer.look, result)
         if not answer.row["marked"]:
             raise _unusable(f"{name} shows that the dead-man switch had been disarmed")
-    return ""
+    return frozenset(n for n, answer in zip(names, answers, strict=True) if answer.row["held"])
 
 
 async def _expire_early(arming: Arming, renewed: Instant, effect: Fence, attempt: Attempt) -> bool:

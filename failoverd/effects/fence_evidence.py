@@ -113,6 +113,8 @@ async def _host_answers(attempt: Attempt) -> bool:
 
 async def _active_receivers(attempt: Attempt) -> str | None:
     first = await _received_from(attempt)
+    if not first:
+        return None
     await asyncio.sleep(SAMPLE_INTERVAL_S)
     second = await _received_from(attempt)
     moved = [name for name, sample in second.items() if name in first and first[name] != sample]

@@ -16,9 +16,20 @@ async def read_watcher(session: SqlSession, timeout_s: float) -> tuple[bool, Wat
     return answer.ok, parse_report(answer.row.get("name") or "", answer.row.get("age"))
 
 
-async def renew(session: SqlSession, epoch: Epoch, report: WatcherReport, timeout_s: float) -> bool:
+async def renew(
+    session: SqlSession,
+    epoch: Epoch,
+    report: WatcherReport,
+    timeout_s: float,
+    grant_s: float | None = None,
+) -> bool:
     """Renew the lease as of the report's time, and return whether the server answered."""
-    name = f"failoverd_renews {epoch:d} {report.uptime_cs:d}"
+    stamp = f"{epoch:d} {report.uptime_cs:d}"
+    name = (
+        f"failoverd_renews_for {stamp} {grant_s * 100:.0f}"
+        if grant_s
+        else f"failoverd_renews {stamp}"
+    )
     return (await session.run(f"set application_name = '{name}'", timeout_s=timeout_s)).ok
 
 

@@ -24,6 +24,8 @@ from failoverd.core.facts.dead_man import (
     ASK_EVERY_S,
     RELEASE_LEAD_S,
     RENEWAL_SLACK_S,
+    SHORT_BELOW_S,
+    TAKE_HOLD_EVERY_S,
     WITNESS_GRANT_S,
 )
 from failoverd.host_program.status_query import LOCK_WAIT, WHOLE_STATUS
@@ -65,6 +67,8 @@ _PLACEHOLDERS = {
     "__LEAST_GRANT_LEFT_CS__": f"{(WITNESS_GRANT_S - ANSWER_WITHIN_S) * 100:.0f}",
     "__RELEASE_LEAD_CS__": f"{RELEASE_LEAD_S * 100:.0f}",
     "__RENEWAL_SLACK_CS__": f"{RENEWAL_SLACK_S * 100:.0f}",
+    "__SHORT_BELOW_CS__": f"{SHORT_BELOW_S * 100:.0f}",
+    "__TAKE_HOLD_EVERY_CS__": f"{TAKE_HOLD_EVERY_S * 100:.0f}",
     "__WITNESS_GRANT_CS__": f"{WITNESS_GRANT_S * 100:.0f}",
 }
 """The values that the daemon's code defines, and the words that they replace in the *.sh files."""

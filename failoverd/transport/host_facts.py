@@ -61,6 +61,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             guard_epoch=Epoch(int(guard_epoch)) if guard_epoch else None,
             epoch=Epoch(int(answer.field("epoch"))),
             is_epoch_owned={"yes": True, "no": False}[answer.field("epoch_owned")],
+            has_sized_watcher=answer.field("sized") == "yes",
             recovering=answer.field("recovering"),
             dead_man=answer.field("dead_man"),
             other_manager=answer.field("other_manager"),

@@ -19,6 +19,7 @@ from tests.sim.scenarios.effects import effect_scenarios
 from tests.sim.scenarios.keeper import keeper_scenarios
 from tests.sim.scenarios.leases import lease_scenarios
 from tests.sim.scenarios.primary_lease import primary_lease_scenarios
+from tests.sim.scenarios.short_lease import short_lease_scenarios
 from tests.sim.scenarios.single_safeguard import single_safeguard_scenarios
 from tests.sim.scenarios.unattended import unattended_scenarios
 from tests.sim.simulation import run_plan
@@ -44,6 +45,7 @@ def runs(names: Iterable[str], every: int, seeds: Iterable[int]) -> Iterator[str
         *(n for n, _ in effect_scenarios(plan)),
         *(n for n, _ in unattended_scenarios(plan, every * 3)),
         *(n for n, _ in primary_lease_scenarios(plan, every)),
+        *(n for n, _ in short_lease_scenarios(plan, every)),
         *(n for n, _ in keeper_scenarios(plan, every * 3)),
         *(n for n, _ in targets),
         *(n for n, _ in alone),

@@ -115,7 +115,7 @@ class Simulation:
             installation = INSTALLATIONS[kind]
             host.gate, host.gate_attached = installation.gate, installation.is_attached
             host.enabled, host.has_units = plan.starts_at_boot, installation.has_units
-            host.watcher = Watcher(self.world, host)
+            host.watcher = Watcher(self.world, host, knows_sizes=not plan.has_old_watchers)
             if host.has_units:
                 host.watcher.start()
 

@@ -536,17 +536,22 @@ UNKNOWN_PRIMARY = frozenset({Diagnosis.BLIND, Diagnosis.SPLIT_BRAIN, Diagnosis.D
 """Diagnoses in which failoverd cannot be sure which node has the latest commits."""
 
 
-def past_threshold(memory: Memory, policy: Policy, now: Instant) -> bool:
+def past_threshold(
+    diagnosis: Diagnosis | None, memory: Memory, policy: Policy, now: Instant
+) -> bool:
     """Return whether the primary has been silent for long enough to count as failed.
 
     Enough rounds of probes must have failed, and its last sign of life must be old enough.
     """
-    stopped_until = stopped_long_enough_at(memory, policy)
-    stopped = stopped_until is not None and now >= stopped_until
-    if memory.last_alive_at is None or (memory.failed_rounds < policy.failures and not stopped):
+    early = early_failure_at(diagnosis, memory, policy)
+    is_early = early is not None and now >= early
+    if memory.last_alive_at is None or (memory.failed_rounds < policy.failures and not is_early):
         return False
     return now - memory.last_alive_at >= policy.threshold_s
 
+
+LAST_ROUND_FRACTION = 0.25
+"""The fraction of its timeout for which the last probe of an unreachable primary is awaited."""
 
 RECENT_CONTACT_FRACTION = 0.95
 """The fraction of a probe interval within which a sign of life counts as recent.
@@ -556,24 +561,28 @@ the last successful probe. A standby or another observer must have provided it.
 """
 
 
-def stopped_long_enough_at(memory: Memory, policy: Policy) -> Instant | None:
-    """Return when a suspended primary counts as failed, or None if this shortcut does not apply.
+def early_failure_at(diagnosis: Diagnosis | None, memory: Memory, policy: Policy) -> Instant | None:
+    """Return when the primary counts as failed although a probe has yet to time out, or None.
 
-    The shortcut avoids waiting for another probe to time out. It has two conditions. First, two
-    probes have seen all of the primary's processes stopped by a signal.
+    That applies if its host is unreachable and a failover would lose no commit. The fence then
+    probes it until the threshold has certainly passed, which a power-off would not (rule 21s).
 
-    Second, a standby heard from the primary after our last successful probe. Otherwise the time of
-    the suspension is uncertain by up to one round of probes, and a short suspension could be
-    mistaken for a failure.
+    It also applies if two probes have seen all its processes stopped by a signal. A standby must
+    then have heard from the primary after our last successful probe. Otherwise the time of the
+    suspension is uncertain by up to one round, and a short one could be mistaken for a failure.
     """
     doubt = memory.doubt
-    if doubt is None or doubt.stopped_at is None or memory.last_alive_at is None:
+    if doubt is None or memory.last_alive_at is None:
         return None
-    if doubt.began_at <= doubt.stopped_at:
+    silent_at = memory.last_alive_at + policy.threshold_s
+    if diagnosis is Diagnosis.UNREACHABLE and memory.are_commits_protected:
+        last_round_at = doubt.began_at + max(policy.interval_s, policy.timeout_s)
+        if memory.failed_rounds == policy.failures - 1 > 1 and not policy.fences_without_host:
+            return Instant(max(silent_at, last_round_at + LAST_ROUND_FRACTION * policy.timeout_s))
+    if doubt.stopped_at is None or doubt.began_at <= doubt.stopped_at:
         return None
     if doubt.since - memory.last_alive_at > RECENT_CONTACT_FRACTION * policy.interval_s:
         return None
-    silent_at = memory.last_alive_at + policy.threshold_s
     return Instant(max(silent_at, doubt.stopped_at + policy.threshold_s - policy.interval_s))
 
 
@@ -593,11 +602,11 @@ def calls_for_failover(
         case FailsOver.NEVER | FailsOver.AT_ONCE:
             return condition is FailsOver.AT_ONCE
         case FailsOver.AFTER_TWO_LOOKS | FailsOver.AFTER_THRESHOLD:
-            return past_threshold(memory, policy, now)
+            return past_threshold(diagnosis, memory, policy, now)
         case FailsOver.AFTER_RECOVERY_LIMIT:
             return lasted >= policy.recovery_limit_s
         case FailsOver.BY_CLEAN_STOP_POLICY:
-            return past_threshold(memory, policy, now)
+            return past_threshold(diagnosis, memory, policy, now)
         case FailsOver.BY_HALF_HUNG_POLICY:
             return lasted >= policy.half_hung_after_s
         case FailsOver.BY_UNWRITABLE_POLICY:

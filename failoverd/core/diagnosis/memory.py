@@ -392,6 +392,14 @@ class Memory:
         return self.commit_stall is not None and self.commit_stall.lasted_s >= CERTAIN_STALL_S
 
     @property
+    def are_commits_protected(self) -> bool:
+        """Whether the primary acknowledges no ordinary commit once its receivers are detached."""
+        guarantee = self.promise
+        if guarantee is None or not guarantee.is_dependable:
+            return False
+        return all(bypass.role or bypass.database for bypass in guarantee.bypasses)
+
+    @property
     def is_primary_abandoned(self) -> bool:
         """Whether a failover is returning to the history from before the primary's restore.
 

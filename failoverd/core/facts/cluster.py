@@ -488,6 +488,8 @@ class HostFacts:
     """What failoverd has derived there and must refresh. Only a routine probe looks for it."""
     is_epoch_owned: bool | None = stored(None, added=True)
     """Whether the host accepts `epoch` from one daemon only."""
+    has_sized_watcher: bool = stored(False, added=True)
+    """Whether the host's watcher knows renewals that name their length."""
     logins_wait: bool = stored(False, added=True)
     """Whether a process title shows a login that waits for a lock."""
     lock_wait: LockWait | None = stored(None, added=True)

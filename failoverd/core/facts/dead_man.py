@@ -8,6 +8,16 @@ WITNESS_GRANT_S. A witness answers in a new or an open session, and a freeze end
 proof is that every possible grant ended EXPIRY_MARGIN_S ago. While no daemon runs, the keeper can
 grant as much as a renewal, from a time before the next daemon's start (keeper/lease.py).
 
+While commits are synchronous, detaching the receivers protects them without any clock, so the lease
+can be short. If the watcher has confirmed that it knows sized renewals, each one names its length:
+
+- A short one grants SHORT_GRANT_S, and the proof adds only SHORT_MARGIN_S. The watcher suspends the
+  server when it ends, so a late answer costs a pause and no session.
+- The daemon keeps a slot, the hold, on each witness. The watcher drops it at most TAKE_HOLD_EVERY_S
+  before each question that can extend the lease. A frozen witness that still has it has therefore
+  granted nothing since shortly after its creation, and the proof need not count from the freeze.
+- An overloaded host gets long ones instead of being disarmed. The journal has the longer TTL first.
+
 Once the witnesses are frozen, a watcher that can be reached is asked to end the lease early. Its
 confirmation replaces the wait, because it then ignores every grant that was given before.
 
@@ -17,7 +27,7 @@ show the marker after it was frozen. The watcher does that in these cases:
 - It runs late. It then suspends the server, and continues it only with a valid or released lease.
 - It is being stopped, or its gate or unit is gone.
 - No daemon has renewed the lease for 60 s. A daemon that reaches only the witnesses postpones this
-  with a slot there, which grants no time.
+  by creating the hold again, which grants no time.
 - The asynchronous commits that nobody else has seen could soon span more than the TTL plus 3 s.
 
 A watcher that has died enforces nothing. The proof therefore needs one of three kinds of evidence
@@ -39,6 +49,9 @@ from failoverd.core.facts.values import Epoch, Instant, NodeName
 TTL_S = 5.0
 """The recommended TTL of the dead-man switch: how long it may go without a renewal."""
 
+SLOW_TTL_S = 20.0
+"""The TTL of a sized lease on an overloaded host, where each step of a renewal can take seconds."""
+
 HOLD_S = 60.0
 """How long after its last renewal the dead-man switch disarms itself.
 
@@ -47,6 +60,9 @@ that through the witnesses (daemon/dead_man_renewal.py).
 """
 
 HOLD_MARGIN_S = 10.0
+
+HOLD_LANDS_WITHIN_S = 15.0
+"""How late an unanswered request can create a hold: its deadline plus its statement timeout."""
 
 UNWATCHED_LIMIT_S = 2.5
 """How long a watcher may be missing, as while it reconnects, before its switch counts as lost."""
@@ -57,7 +73,7 @@ FIRES_WITHIN_S = 3.0
 That is 2 s by which a renewal outlasts the TTL, and 1 s to kill the server.
 """
 
-# host_program/program.py writes the next five times into the watcher's script. Changing one changes
+# host_program/program.py writes the next seven times into the watcher's script. A change alters
 # the program's digest, and a host keeps its old value until `setup` replaces its scripts.
 
 WITNESS_GRANT_S = 3.0
@@ -87,6 +103,23 @@ RELEASE_LEAD_S = RENEWAL_SLACK_S + ASK_EVERY_S + WITNESS_GRANT_S - FIRES_WITHIN_
 
 One more question and its grant can follow, so a failover loses at most the commits of the TTL plus
 FIRES_WITHIN_S.
+"""
+
+SHORT_BELOW_S = 5.0
+"""A sized renewal that grants less is short, and the watcher never lets the server outrun it."""
+
+TAKE_HOLD_EVERY_S = 2.5
+"""How long after it has dropped a witness's hold the watcher may take time from that witness.
+
+Each further attempt writes an error to the witness's log. Lengthening it has the same condition as
+for WITNESS_GRANT_S.
+"""
+
+SHORT_GRANT_S, SHORT_MARGIN_S = 3.5, 0.5
+"""What a short renewal grants, and how long the proof waits after it.
+
+Together they end with the default threshold. After one missed renewal, a second remains for the
+login to a witness.
 """
 
 LONGEST_WITNESS_GRANT_S = max(3.0, WITNESS_GRANT_S)
@@ -139,13 +172,17 @@ class Renewals:
     """What this daemon process knows about its renewals of the dead-man switch."""
 
     sent_at: Instant = Instant(-math.inf)
-    """An upper bound on the timestamp of every renewal sent, even if none was acknowledged."""
+    """An upper bound on the timestamp of every full renewal sent, even if none was acknowledged."""
     acknowledged: str = ""
     """The ID of the lease that the host last acknowledged."""
     acknowledged_at: Instant = Instant(-math.inf)
     """A lower bound on the timestamp of the last renewal that the host acknowledged."""
     unwatched_since: Instant | None = None
     """Since when the primary has been answering without a sign of its watcher."""
+    sized_until: Instant = Instant(-math.inf)
+    """When every sized renewal that was sent has ended, with its margin."""
+    held_by: Mapping[NodeName, Instant] = frozendict()
+    """For each witness, a time after which no request of this process can create its hold."""
 
 
 def renewed_until(arming: Arming, renewals: Renewals, inherited_at: Instant | None) -> Instant:
@@ -157,15 +194,28 @@ def renewed_until(arming: Arming, renewals: Renewals, inherited_at: Instant | No
     return max(at for at in (renewals.sent_at, armed_at, inherited_at) if at is not None)
 
 
-def expires_at(arming: Arming, renewed: Instant, frozen: Mapping[NodeName, Instant]) -> Instant:
+def expires_at(
+    arming: Arming,
+    renewed: Instant,
+    asked: Mapping[NodeName, Instant],
+    sized_until: Instant = Instant(-math.inf),
+) -> Instant:
     """Return when the switch must have stopped the server, if it was armed and its watcher ran.
 
-    `frozen` maps every witness to a time by which it was frozen.
+    `asked` maps every witness to a time after which no question to it has extended the lease.
     """
-    frozen_at = max(frozen[name] for name in arming.standbys)
-    vouched_until = frozen_at + LONGEST_WITNESS_GRANT_S
+    vouched_until = max(asked[name] for name in arming.standbys) + LONGEST_WITNESS_GRANT_S
     granted_until = max(renewed + arming.ttl_s + RENEWAL_SLACK_S, vouched_until)
-    return Instant(granted_until + EXPIRY_MARGIN_S)
+    return Instant(max(granted_until + EXPIRY_MARGIN_S, sized_until))
+
+
+def last_asked_at(
+    witness: NodeName, frozen_at: Instant, renewals: Renewals, inherited_at: Instant | None
+) -> Instant:
+    """Return that time for a witness that still had its hold after it was frozen (rule 21p)."""
+    inherited_by = None if inherited_at is None else inherited_at + HOLD_LANDS_WITHIN_S
+    known = [at for at in (renewals.held_by.get(witness), inherited_by) if at is not None]
+    return Instant(min(frozen_at, max(known, default=math.inf) + TAKE_HOLD_EVERY_S))
 
 
 def watched_until(arming: Arming, renewals: Renewals) -> Instant:
@@ -229,6 +279,7 @@ class Arming:
     standbys: frozenset[NodeName]
     """The witnesses. The switch does not fire while any of them vouches for the primary."""
     ttl_s: float
+    """No renewal grants more than this plus RENEWAL_SLACK_S."""
     epoch: Epoch
     phase: Phase
     number: int
@@ -271,6 +322,8 @@ class Arming:
     """When the host confirmed the switch. Earlier probes may lack its markers."""
     keeper_host: str = stored("", added=True)
     """The host whose keeper may extend the lease while that host runs no daemon."""
+    is_sized: bool = stored(False, added=True)
+    """Whether the watcher has confirmed that it knows sized renewals, and takes the hold first."""
 
     @property
     def names(self) -> frozenset[str]:
@@ -286,6 +339,17 @@ class Arming:
 def after_request(renewals: Renewals, stamped_at: Instant) -> Renewals:
     """Record that a renewal is being sent, whose timestamp is not later than `stamped_at`."""
     return replace(renewals, sent_at=max(renewals.sent_at, stamped_at))
+
+
+def after_sized_request(renewals: Renewals, stamped_at: Instant, grant_s: float) -> Renewals:
+    """Record the same for a renewal that names its length."""
+    margin_s = SHORT_MARGIN_S if grant_s < SHORT_BELOW_S else EXPIRY_MARGIN_S
+    until = Instant(stamped_at + grant_s + margin_s)
+    return replace(renewals, sized_until=max(renewals.sized_until, until))
+
+
+def with_hold_by(renewals: Renewals, witness: NodeName, at: Instant) -> Renewals:
+    return replace(renewals, held_by={**renewals.held_by, witness: at})
 
 
 def after_acknowledgment(renewals: Renewals, name: str, at: Instant) -> Renewals:

@@ -17,7 +17,7 @@ FROZEN_SLOT = "failoverd_frozen_"
 The rest of the name is the number of that failover (its epoch).
 """
 
-MARKER_SLOT = "failoverd_armed_"
+MARKER_SLOT, HOLD_SUFFIX = "failoverd_armed_", "_held"
 """The prefix of the replication slot that shows on a witness that the primary's lease is armed."""
 
 TRIAL_LOGIN_NAME = "failoverd rehearsal"

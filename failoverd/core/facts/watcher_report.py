@@ -3,6 +3,8 @@
 import re
 from dataclasses import dataclass
 
+from failoverd.core.facts.dead_man import SLOW_TTL_S
+
 READ_WATCHER = """
 select application_name as name, extract(epoch from clock_timestamp() - query_start)::float8 as age
   from pg_stat_get_activity(null)
@@ -32,10 +34,14 @@ class WatcherReport:
     """The ID of its lease, or RELEASED."""
     uptime_cs: int
     """A time on the host's clock that is not later than the reading of this report."""
-    is_stalled: bool
+    age_s: float
     is_renewed: bool
     is_starved: bool = False
     """Whether the watcher runs late, and renewals are slow to reach it. SSH would not help."""
+
+    def is_stalled(self, ttl_s: float) -> bool:
+        """Return whether the report is too old to show that a lease with this TTL is enforced."""
+        return self.age_s > (ttl_s / 2 if ttl_s == SLOW_TTL_S else STALLED_AFTER_S)
 
 
 def parse_report(name: str, age_s: float | None) -> WatcherReport | None:
@@ -45,6 +51,4 @@ def parse_report(name: str, age_s: float | None) -> WatcherReport | None:
         return None
     age_s = max(0.0, age_s or 0.0)
     uptime_cs = int(match[3]) + int(min(age_s, MOST_AGE_S) * 100)
-    return WatcherReport(
-        match[2], uptime_cs, age_s > STALLED_AFTER_S, match[1] != "waiting", match[1] == "wavering"
-    )
+    return WatcherReport(match[2], uptime_cs, age_s, match[1] != "waiting", match[1] == "wavering")

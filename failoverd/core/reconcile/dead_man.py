@@ -12,8 +12,10 @@ from failoverd.core.facts.values import Epoch, Instant, NodeName, Now, in_second
 from failoverd.core.failover.dead_man_fence import is_same_server_run
 from failoverd.core.policy import DeadManPolicy, Policy
 from failoverd.core.reconcile.dead_man_conditions import (
+    is_too_slow,
     too_slow_text,
     wanted_standbys,
+    wanted_ttl_s,
     why_disarm,
 )
 from failoverd.core.reconcile.dead_man_lease import stays_armed_on_stop
@@ -71,6 +73,7 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
     reason = why_disarm(machine, policy)
     if reason:
         return disarm_dead_man(machine, reason)
+    machine = _with_longer_ttl(machine, policy)
     if machine.looked_at and machine.primary_report.logins_wait:
         # The standbys replay the primary's lock, so their delay must count from its end.
         machine = replace(machine, dead_man_unlike_since=None)
@@ -79,6 +82,16 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
     if not isinstance(event, Observed) or not watched or policy.dead_man is None:
         return machine
     return _arm_or_disarm(machine, policy.dead_man, now, policy)
+
+
+def _with_longer_ttl(machine: Machine, policy: Policy) -> Machine:
+    """Allow longer renewals of a sized lease. That needs no request, which would take seconds."""
+    arming = machine.dead_man
+    if arming is None or not arming.is_sized or policy.dead_man is None or machine.in_procedure:
+        return machine
+    ttl_s = wanted_ttl_s(machine, policy.dead_man)
+    is_longer = ttl_s > max(arming.ttl_s, policy.dead_man.ttl_s)
+    return replace(machine, dead_man=replace(arming, ttl_s=ttl_s)) if is_longer else machine
 
 
 def record_dead_man(
@@ -121,6 +134,7 @@ def _confirmed(arming: Arming, armed: results.DeadManArmed, now: Now) -> Arming:
         marker=armed.name if is_marked else "",
         lease=True,
         supervised=armed.supervised and is_marked,
+        is_sized=armed.is_sized and armed.supervised and is_marked,
         standbys=witnesses,
         refused=refused,
         since=now.monotonic,
@@ -207,12 +221,12 @@ def request_anew(machine: Machine, arming: Arming, at: Instant | None = None) ->
 
 def _without_arming_evidence(arming: Arming) -> Arming:
     arming = replace(arming, name="", armed_for=None, reading=None, marker="", inherited_at=None)
-    return replace(arming, supervised=False)
+    return replace(arming, supervised=False, is_sized=False)
 
 
 def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: Policy) -> Machine:
     arming, wanted = machine.dead_man, wanted_standbys(machine, dead_man, now, policy)
-    if machine.primary_report.is_overloaded and not (arming and arming.can_prove):
+    if is_too_slow(machine) and not (arming and arming.can_prove):
         # Each attempt to arm would cost the host seconds, and fail.
         is_waiting = arming is not None and (arming.phase is Phase.LOST or arming.failed > 0)
         return disarm_dead_man(machine, too_slow_text(machine)) if is_waiting else machine
@@ -257,7 +271,7 @@ def _must_arm_again(machine: Machine, arming: Arming, dead_man: DeadManPolicy) -
     has_failed = arming.phase is Phase.ASKED and arming.failed > 0
     return (
         (not arming.supervised and (not is_same_server or arming.phase is Phase.INHERITED))
-        or arming.ttl_s != dead_man.ttl_s
+        or arming.ttl_s != wanted_ttl_s(machine, dead_man)
         or (_is_gated(machine) and not arming.gated)
         or (has_failed and arming.epoch < with_owned_epoch(machine).epoch)
         or is_retry_due
@@ -298,8 +312,8 @@ def _request_arming(
     """
     machine = with_owned_epoch(machine)
     assert machine.memory.primary is not None
-    epoch = machine.epoch
-    arming = Arming(machine.memory.primary, standbys, dead_man.ttl_s, epoch, Phase.ASKED, 0)
+    epoch, ttl_s = machine.epoch, wanted_ttl_s(machine, dead_man)
+    arming = Arming(machine.memory.primary, standbys, ttl_s, epoch, Phase.ASKED, 0)
     arming = replace(
         arming,
         gated=_is_gated(machine),

@@ -11,7 +11,7 @@ from failoverd.core.diagnosis.diagnosis import GONE
 from failoverd.core.diagnosis.streaming import streams_on
 from failoverd.core.diagnosis.wal_rate import RATE_HALVES_S
 from failoverd.core.facts.cluster import GateState, NodeReport, Outcome
-from failoverd.core.facts.dead_man import FIRES_WITHIN_S, TTL_S
+from failoverd.core.facts.dead_man import FIRES_WITHIN_S, SLOW_TTL_S, TTL_S
 from failoverd.core.facts.values import Instant, NodeName, Now
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.incident_elections import stops_within_s, trial_election
@@ -78,6 +78,26 @@ def lacks_required_gate(primary: NodeReport, policy: Policy) -> bool:
     facts = primary.host.facts
     is_absent = facts is not None and facts.start_gate is GateState.NONE
     return is_absent and policy.dead_man is not None and policy.dead_man.needs_gate
+
+
+def can_lengthen_lease(machine: Machine) -> bool:
+    """Return whether an overloaded primary may get a long lease, and so stay protected."""
+    arming, facts = machine.dead_man, machine.primary_report.host.facts
+    is_sized = (arming and arming.is_sized) or (facts and facts.has_sized_watcher)
+    return bool(is_sized) and machine.memory.are_commits_protected
+
+
+def is_too_slow(machine: Machine) -> bool:
+    return machine.primary_report.is_overloaded and not can_lengthen_lease(machine)
+
+
+def wanted_ttl_s(machine: Machine, dead_man: DeadManPolicy) -> float:
+    """Return the configured TTL, or a longer one from an overload until the primary is prompt."""
+    arming, report = machine.dead_man, machine.primary_report
+    was_long = arming is not None and arming.ttl_s == SLOW_TTL_S
+    is_slow = report.is_overloaded or (was_long and (report.is_slow or report.server is None))
+    is_long = is_slow and can_lengthen_lease(machine)
+    return max(dead_man.ttl_s, SLOW_TTL_S) if is_long else dead_man.ttl_s
 
 
 def too_slow_text(machine: Machine) -> str:
@@ -227,6 +247,8 @@ def _is_lag_unknown(machine: Machine, policy: Policy) -> bool:
     """
     report, seen_at = machine.primary_report, machine.memory.primary_lsn_at
     if not policy.bounds_unseen_writes or seen_at is None or machine.diagnosis in GONE:
+        return False
+    if machine.memory.are_commits_protected:
         return False
     if not report.held.ok and report.fresh.outcome in (Outcome.SHUTTING_DOWN, Outcome.STARTING_UP):
         return False  # It commits nothing.

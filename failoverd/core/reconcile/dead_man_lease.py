@@ -3,7 +3,7 @@
 Renewals are not steps of the state machine, and are not journaled.
 """
 
-from failoverd.core.facts.dead_man import Arming
+from failoverd.core.facts.dead_man import RENEWAL_SLACK_S, SHORT_GRANT_S, TTL_S, Arming
 from failoverd.core.facts.values import Instant, Now
 from failoverd.core.failover.preview import blocking_rules
 from failoverd.core.failover.stalled_primary import is_failover_imminent, leaves_lease_to_watcher
@@ -59,6 +59,18 @@ def arming_to_renew(machine: Machine) -> Arming | None:
             return arming
         case _:
             return None if machine.in_procedure else arming
+
+
+def sized_grant_s(arming: Arming, machine: Machine, *, is_prompt: bool) -> float | None:
+    """Return the length that a renewal names, or None if it must be a full one (rule 21q).
+
+    `is_prompt` says whether the primary and the network are quick enough for a short lease.
+    """
+    if not (arming.is_sized and arming.can_prove and machine.memory.are_commits_protected):
+        return None
+    is_witness_slow = any(machine.view.report(name).is_slow for name in arming.standbys)
+    is_short = is_prompt and not is_witness_slow and arming.ttl_s <= TTL_S
+    return SHORT_GRANT_S if is_short else arming.ttl_s + RENEWAL_SLACK_S
 
 
 def skips_renewals(machine: Machine, policy: Policy) -> bool:

@@ -6,7 +6,12 @@ from failoverd.core.facts.dead_man import Phase
 from failoverd.core.facts.safeguards import GATE_PARTS
 from failoverd.core.facts.values import Now
 from failoverd.core.policy import Policy
-from failoverd.core.reconcile.dead_man_conditions import too_slow_text, wanted_standbys, why_disarm
+from failoverd.core.reconcile.dead_man_conditions import (
+    is_too_slow,
+    too_slow_text,
+    wanted_standbys,
+    why_disarm,
+)
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Watching
 
@@ -34,7 +39,7 @@ def _obstacle_to_arming(machine: Machine, now: Now, policy: Policy) -> str | Non
     was_tried = machine.primary_report.host.look.outcome is not Outcome.NOT_TRIED
     if was_tried and not machine.can_choose_epoch:
         return f"the host of {machine.memory.primary} cannot be probed"
-    if machine.primary_report.is_overloaded:
+    if is_too_slow(machine):
         return too_slow_text(machine)
     wanted = wanted_standbys(machine, policy.dead_man, now, policy)
     return wanted if isinstance(wanted, str) else None

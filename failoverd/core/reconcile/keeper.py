@@ -12,6 +12,7 @@ from failoverd.core.facts.cluster import ControlState, ServerFacts
 from failoverd.core.facts.keeper import DEFAULT_SEGMENT_BYTES, KEEPER, KeeperOrder, KeeperState
 from failoverd.core.facts.reserved_names import slot_name
 from failoverd.core.facts.values import Lsn, NodeName, Timeline
+from failoverd.core.failover.dead_man_fence import standbys_counted_on
 from failoverd.core.failover.fallback import has_prompt_standby, may_fall_back, with_fallback
 from failoverd.core.failover.kept_wal import kept_across
 from failoverd.core.failover.sync_setting import is_strict, remote_receivers
@@ -19,14 +20,14 @@ from failoverd.core.policy import Policy
 from failoverd.core.reconcile.dead_man_lease import arming_to_renew
 from failoverd.core.state.jobs import RECORDED, Job
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.states import Blocked, Confirming, Electing, Salvaging, Starting
+from failoverd.core.state.states import Blocked, Confirming, Electing, Fencing, Salvaging, Starting
 
 
 def keeper_order(machine: Machine) -> KeeperOrder | None:
     """Return what the keeper should stream, or None if it must stay detached.
 
-    It keeps following a primary that is being fenced, paused or only observed, because commits may
-    be waiting for it.
+    It keeps following a primary that is paused, only observed or being stopped, because commits may
+    be waiting for it. If the fence relies on the lease, it is detached together with the witnesses.
     """
     memory = machine.memory
     node, timeline, keep_from = memory.primary, memory.timeline, memory.keep_from
@@ -35,6 +36,8 @@ def keeper_order(machine: Machine) -> KeeperOrder | None:
             node, timeline = candidate, Timeline(timeline + 1)
             keep_from = kept_across(machine, machine.requested_position)
         case Electing() | Salvaging() | Starting(resuming=True):
+            return None
+        case Fencing() as state if standbys_counted_on(state, machine):
             return None
         case _ if machine.promotion_requested and not machine.is_redirecting:
             node, timeline = _promoted_candidate(machine), Timeline(timeline + 1)

@@ -14,9 +14,9 @@ from failoverd.core.diagnosis.diagnosis import (
     FailsOver,
     calls_for_failover,
     diagnose,
+    early_failure_at,
     governing_setting,
     past_threshold,
-    stopped_long_enough_at,
 )
 from failoverd.core.facts.values import Now
 from failoverd.core.policy import Policy
@@ -157,16 +157,20 @@ def _why_triggered(machine: Machine, now: Now, policy: Policy) -> str:
     )
 
 
-def _threshold_text(machine: Machine, now: Now, policy: Policy) -> str:
+def _threshold_text(diagnosis: Diagnosis, machine: Machine, now: Now, policy: Policy) -> str:
     last = machine.memory.last_alive_at
     silent_s = None if last is None else now.monotonic - last
     silent = "the primary has never responded"
     if silent_s is not None:
         silent = f"there was no response for {silent_s:.1f} s (threshold {policy.threshold_s:g} s)"
-    reached = past_threshold(machine.memory, policy, now.monotonic)
+    reached = past_threshold(diagnosis, machine.memory, policy, now.monotonic)
     polls = f"{machine.memory.failed_rounds} polls in a row failed (threshold {policy.failures})"
-    if stopped_long_enough_at(machine.memory, policy) is not None:
-        polls = "two probes found all of the primary's processes suspended by a signal"
+    if early_failure_at(diagnosis, machine.memory, policy) is not None:
+        polls = (
+            f"{machine.memory.failed_rounds} polls in a row failed, the next one is unanswered"
+            if diagnosis is Diagnosis.UNREACHABLE
+            else "two probes found all of the primary's processes suspended by a signal"
+        )
     return f"Threshold {'reached' if reached else 'not reached yet'}: {polls}, and {silent}"
 
 
@@ -185,11 +189,11 @@ def _measurements_text(diagnosis: Diagnosis, machine: Machine, now: Now, policy:
             period = span(0.0 if stall is None else stall.lasted_s)
             return f"Logins or commits have failed for {period} (failover.max_commit_stall)"
         case FailsOver.AFTER_TWO_LOOKS | FailsOver.AFTER_THRESHOLD:
-            return _threshold_text(machine, now, policy)
+            return _threshold_text(diagnosis, machine, now, policy)
         case FailsOver.AFTER_RECOVERY_LIMIT:
             return f"{lasted}, and {limit}"
         case FailsOver.BY_CLEAN_STOP_POLICY:
-            return f"{choice}. {_threshold_text(machine, now, policy)}"
+            return f"{choice}. {_threshold_text(diagnosis, machine, now, policy)}"
         case FailsOver.BY_HALF_HUNG_POLICY:
             threshold = f"threshold {span(policy.half_hung_after_s)}"
             return f"{choice}. {lasted} ({threshold})"

@@ -179,7 +179,7 @@ def _has_lasted(plan: StepPlan) -> bool:
     if is_running or machine.diagnosis in (Diagnosis.BLIND, Diagnosis.PARTITIONED):
         worked_at = memory.primary_lsn_at
         return bool(report.server) or plan.now.monotonic - (worked_at or 0) >= policy.threshold_s
-    return past_threshold(memory, policy, plan.now.monotonic)
+    return past_threshold(machine.diagnosis, memory, policy, plan.now.monotonic)
 
 
 def _while_serving(plan: StepPlan, *, commits_hang: bool) -> StepPlan:

@@ -215,6 +215,7 @@ class DeadManArmed:
     witnesses: frozenset[NodeName] | None = stored(None, added=True)
     """The standbys that vouched and got the marker. Older journals can have None."""
     supervised: bool = stored(False, added=True)
+    is_sized: bool = stored(False, added=True)
 
 
 class SynchronousSet(Answer):

@@ -24,6 +24,7 @@ find_watcher() {
 
 # Arm the switch. FD_ttl and FD_hold are durations in centiseconds, and FD_sent is in centiseconds
 # since boot. FD_witnesses names the peers that may vouch. FD_program is the watcher's script.
+# With FD_mode `sized`, the first renewal names its length, and a slow host gets more time to arm.
 verb_dead_man_arm() {
 	need setsid mkfifo flock
 	for number in "$FD_sent" "$FD_ttl" "$FD_hold"; do
@@ -31,6 +32,8 @@ verb_dead_man_arm() {
 	done
 	case $FD_nonce in '' | *[!0-9a-z]*) cannot "the request's random ID (nonce) cannot be used as a slot name" ;; esac
 	[ -n "$FD_witnesses" ] || not_done not_armed "the host program is newer than the daemon; run the daemon's failoverd setup"
+	first_length='' patience=300
+	[ "$FD_mode" != sized ] || first_length=$((FD_ttl + RENEWAL_SLACK)) patience=$((FD_ttl * 3 / 5)) ASK_SECONDS=$((FD_ttl / 200)).5
 	may_act
 	scan
 	find_postmaster || not_done not_armed "no postmaster is running"
@@ -53,7 +56,13 @@ verb_dead_man_arm() {
 	say_lease
 	say armed_boot_id "$BOOT_ID" armed_postmaster_pid "$POSTMASTER" armed_postmaster_started "$SERVER_STARTED" \
 		marked "$([ "$LEASE_MODE" = bare ] || echo 1)" supervised "$([ "$LEASE_MODE" != supervised ] || echo yes)"
+	! knows_sized_renewals || say sized yes
 	finish 0 armed ""
+}
+
+# The unit's watcher may be of another release than this program.
+knows_sized_renewals() {
+	{ { read -r _ && read -r word pid; } <"$RUN/state"; } 2>/dev/null && [ "$word $pid $WATCHER_UNIT" = "sized $WATCHER yes" ]
 }
 
 # Serialize arming. The watcher's own lock is on the directory.
@@ -113,8 +122,8 @@ arm_lease() {
 	store_lease "$FD_nonce $FD_epoch $((FD_ttl + RENEWAL_SLACK)) $FD_hold $LEASE_MODE $WITNESSES" ||
 		give_up_arming "$(unwritten "$LEASE")"
 	rm -f "$LEASE/armed.$ARMED_ID"
-	send_event load "$FD_sent"
-	wait_for 300 0.02 watches_in_session || {
+	send_event load "$FD_sent" "$first_length"
+	wait_for "$patience" "0.0$((patience > 300 ? 9 : 2))" watches_in_session || {
 		problem=$WHY_NOT
 		release_lease || :
 		not_done not_armed "the dead-man switch is not working: $problem"
@@ -183,10 +192,11 @@ verb_dead_man_expire() {
 
 has_surrendered() { read_watcher && [ "$WATCHER_ID $WATCHER_PHASE $WATCHER_RENEWED" = "$FD_arming expired $FD_sent" ]; }
 
-# On a witness of the lease FD_arming: ask the primary's watcher not to release it (take_hold in
-# watcher.sh). This grants no time, so it needs no epoch and no deadline.
+# On a witness of the lease FD_arming: create the hold (vouch.sh). That grants no time, so it needs no
+# epoch. A daemon that relies on the hold's age sets a deadline.
 verb_dead_man_hold() {
 	check_arming
+	[ -z "$FD_expires" ] || check_expiry
 	query not_held "select pg_create_physical_replication_slot('$MARKER$FD_arming$HOLD_SUFFIX') from pg_replication_slots
 		where starts_with(slot_name, '$MARKER$FD_arming') having array_agg(slot_name) = '{$MARKER$FD_arming}'"
 	finish 0 held ""
@@ -237,6 +247,7 @@ say_dead_man() {
 	name_switch_state
 	[ "$GUARD" != ours ] || [ "$GUARD_LAID_BY" != dead_man ] || SWITCH_STATE=fired
 	[ -z "$SWITCH_STATE" ] || say dead_man "$SWITCH_STATE"
+	! knows_sized_renewals || say sized yes
 }
 
 # count_markers ID: print the query that counts the markers of that arming.

@@ -2,6 +2,10 @@
 #
 # The marker is a physical replication slot that reserves no WAL. It is not replicated and survives
 # a restart, so a frozen standby that has it shows that the lease was not released.
+#
+# The hold is another such slot, which the daemon creates. The watcher drops it before it takes time
+# from a witness, so a frozen standby that has it shows that it has granted none lately. Each hold that
+# the watcher finds also shows that a daemon still needs the lease.
 
 MARKER=failoverd_armed_ HOLD_SUFFIX=_held
 ASK_SECONDS=__ANSWER_WITHIN_S__ ASK_CONNECT_S=2 ASK_RUNNER='' ASK_PREFIX='' ASK_PASSFILE=pgpass ASK_BY_NAME=no
@@ -81,6 +85,18 @@ vouches() {
 	unset IFS
 	case $reply in *"$LINE_END"failoverd_frozen_*) peer_slot=failoverd_frozen_ ;; *) peer_slot= ;; esac
 	judge_peer "$peer" "$1" "$2" "$3" "${reply##*"$LINE_END"}" "$peer_slot"
+}
+
+# grants NAME [ARGUMENT...]: like vouches, but take the hold first, so that the answer may extend the
+# lease. The daemon freezes a witness and then reads the hold, so at least one side notices the other.
+grants() {
+	is_armed_phase "$PHASE" || { vouches "$@"; return; }
+	vouches "$@" -c "DROP_REPLICATION_SLOT $MARKER$ID$HOLD_SUFFIX" -c '\echo took :SQLSTATE' || return 1
+	case $reply in
+	*'took 00000'*) emit held "$ID" ;;
+	*'took 42704'*) ;;
+	*) PEER_PROBLEM="$1 cannot drop a replication slot" && return 1 ;;
+	esac
 }
 
 # judge_peer NAME SYSTEM_IDENTIFIER TIMELINE POSITION READ_ONLY [SLOT]: decide `vouches` from an answer.

@@ -10,6 +10,9 @@
 #
 # PHASE is none, armed, expired or released. While it is expired, a primary is killed, or for a short
 # time suspended (watcher_overload.sh).
+#
+# A renewal may name its own length. The daemon allows a short one almost no margin, so SPARED is
+# `short` while the deadline stems from one, and the server is then suspended at the deadline.
 
 MISSED_AFTER=250   # without a renewal for this long, the witnesses are asked
 ASK_EVERY=__ASK_EVERY_CS__
@@ -17,6 +20,8 @@ REHEARSE_EVERY=3000 # how often the witnesses are asked while the daemon renews
 LOG_IN_EVERY=60000 # how often that includes a login while the server writes no WAL
 WITNESS_GRANT=__WITNESS_GRANT_CS__
 OVERSLEPT_GRACE=180 # less than the 2 s that the daemon adds to every grant
+SHORT_BELOW=__SHORT_BELOW_CS__ # a renewal that grants less is short
+TAKE_HOLD_EVERY=__TAKE_HOLD_EVERY_CS__
 WITHDRAW_EVERY=300
 CHECK_EVERY=2000 # how often the start gate and the watcher's unit are verified
 
@@ -73,7 +78,8 @@ run_main_loop() {
 	IN_UNIT=${FAILOVERD_WATCHER_UNIT:-no} STOPPING=no TIMER='' TIMER_DUE=0 PSQL='' OPENED=0 SENT=0 SAMPLED=0
 	WHY_RELEASE='' WITNESSES='' SPARED=no GUARDED=0 CHECKS=0
 	ASKED=0 PASSED=0 LEFTOVER='' LEFTOVER_ON='' CLEANED=0 RELEASED=0 BASE_LSN=0 LAST_LSN=0 SAMPLES='' COVERED=0 ADVANCED=0
-	WITNESS_PSQL='' SESSION_WITNESS='' BEST_WITNESS='' QUESTION=0 WITHDRAWN=0 WITHDRAWS=no HELD=0 HOLD_CHECKED=0
+	WITNESS_PSQL='' SESSION_WITNESS='' BEST_WITNESS='' QUESTION=0 WITHDRAWN=0 WITHDRAWS=no HELD=0 HOLD_TAKEN=0
+	OVERDUE_AT=0 MISSED_AT=0 IS_PAUSED=no IS_SIZED=no
 	LOGGED_IN=0 VERIFIED=0 UNITS_SUM=0 ENDED_JOBS='' TICKER='' TICKER_STARTED=0 BEAT_DUE=0
 	DELAYED_TICK=0 LATE_TICK=0 STARVED_SINCE=0 STALLED=0 LAST_REFUSED=0 SUSPENDED_PIDS='' BACKEND='' RENEWER='' RETAINED=0
 	SERVER='' SEARCHED=0 GONE=0 EXITED=no CRASH_STARTS=0 CRASH_STARTED=0 SERVING_PROCESS=/proc/0 SHUTDOWN_SEARCHED=0
@@ -133,14 +139,14 @@ create_run() {
 }
 
 # Write the state in place and with a fixed length, so that it needs no new space. logind may remove
-# the directory when its owner logs out.
+# the directory when its owner logs out. The second line says that this process knows sized renewals.
 write_state() {
 	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
 	[ "$RUN/events" -ef "/proc/$$/fd/6" ] || { run_places create_run && TIMER_DUE=0; }
 	session=no
 	[ -z "$PSQL" ] || [ "$SAMPLED" -lt "$OPENED" ] || session=yes
 	! is_alone || session=alone
-	{ printf '%-199s\n' "$BOOT_ID $$ $BEGAN $NOW $ID $EPOCH $PHASE $RENEWED $DEADLINE $KILLED $SPARED $session $IN_UNIT" 1<>"$RUN/state"; } 2>/dev/null
+	{ printf '%-199s\n%-19s\n' "$BOOT_ID $$ $BEGAN $NOW $ID $EPOCH $PHASE $RENEWED $DEADLINE $KILLED $SPARED $session $IN_UNIT" "sized $$" 1<>"$RUN/state"; } 2>/dev/null
 }
 
 # Continue where the previous watcher of this boot ended.
@@ -148,6 +154,7 @@ resume() {
 	read_now
 	ID=$WATCHER_ID EPOCH=$WATCHER_EPOCH PHASE=$WATCHER_PHASE KILLED=$WATCHER_KILLED RENEWED=0 DEADLINE=0 HANDLED=$NOW VOUCHED=$NOW COVERED=$NOW
 	[ "$PHASE" = none ] || RENEWED=$WATCHER_RENEWED DEADLINE=$WATCHER_DEADLINE SPARED=$WATCHER_SPARED
+	[ "$SPARED" = short ] || MISSED_AT=$((RENEWED + MISSED_AFTER)) OVERDUE_AT=$((RENEWED + MISSED_AFTER))
 	load 0
 	[ -n "$WATCHER" ] || HELD=0 # This lease dates from before the boot.
 	scan
@@ -156,7 +163,7 @@ resume() {
 	want_start
 }
 
-# load SENT: read the record and the lease. SENT is the time of a new lease's first renewal, or 0.
+# load SENT [LENGTH]: read the record and the lease. SENT is the time of a new lease's first renewal, or 0.
 load() {
 	HAS_RECORD=no RESTARTS=no NEEDED=$NOW known_peers=$FD_peers LOGIN_LSN='' LOGIN_AT=0
 	# shellcheck disable=SC1091 # written by write_record
@@ -172,14 +179,14 @@ load() {
 	case " $WITNESSES " in *" $SESSION_WITNESS "*) ;; *) close_witness_session ;; esac
 	if [ "$ARMED_ID" != "$ID" ]; then
 		ID=$ARMED_ID EPOCH=$ARMED_EPOCH PHASE=armed RENEWED=0 DEADLINE=0 LEFTOVER_ON='' ASKED=$NOW VOUCHED=$NOW COVERED=$NOW
-		VERIFIED=$NOW WITHDRAWS=no RETAINED=0
+		VERIFIED=$NOW WITHDRAWS=no RETAINED=0 OVERDUE_AT=0 MISSED_AT=0 SPARED=no HOLD_TAKEN=0
 		HELD=$NOW # Its first renewal may follow in a later event, so it is not abandoned yet.
 		scan
 		[ -z "$PROCESSES" ] || KILLED=0 DEADLINE=$((NOW + WITNESS_GRANT))
 		close_session
 		OPENED=0
 	fi
-	renew "$EPOCH" "$1"
+	renew "$EPOCH" "$1" "${2-}"
 }
 
 is_same_cluster() { [ "$(od -A n -N 8 -t u8 "$DATA/global/pg_control" 2>/dev/null | tr -d ' ')" = "$FD_system_identifier" ]; }
@@ -188,8 +195,9 @@ handle_event() {
 	case $event in
 	tick) TIMER_DUE=0 ;;
 	beat) [ -z "$TICKER" ] || { note_lateness "$BEAT_DUE" && BEAT_DUE=$((NOW + 100)); } ;;
-	load) load "$first" ;;
-	renews) RENEWER=${third:-$RENEWER} && renew "$first" "$second" ;;
+	load) load "$first" "$second" ;;
+	renews) { [ -z "$third" ] || RENEWER=$third IS_SIZED=no; } && renew "$first" "$second" ;;
+	renews_for) RENEWER=$fourth IS_SIZED=yes && renew "$first" "$second" "$third" ;;
 	surrenders) surrender "$first" "$second" "$third" ;;
 	retains) retain "$first" "$second" "$third" ;;
 	unanimous) [ "$first $PHASE" != "$ID expired" ] || ! is_suspended || extend "$((second + WITNESS_GRANT))" ;;
@@ -201,6 +209,7 @@ handle_event() {
 	prompted) [ "$first $PHASE" != "$ID armed" ] || VOUCHED=$NOW ;;
 	answered) [ "$first $PHASE" != "$QUESTION armed" ] || note_answer "$second" "$third" "$fourth" ;;
 	withdrew) case $first:$second in "$QUESTION:00000" | "$QUESTION:42704") [ "$WITHDRAWS" != sent ] || WITHDRAWS=dropped ;; esac ;;
+	took) [ "$first" != "$QUESTION" ] || case $second in 00000) HOLD_TAKEN=$first HELD=$NOW ;; 42704) HOLD_TAKEN=$first ;; esac ;;
 	protected) UNITS_SUM=$first GATE_SCRIPT="$second${third:+ $third}${fourth:+ $fourth}" ;;
 	unprotected)
 		WHY_RELEASE="the start gate or the watcher's unit is not in place"
@@ -221,18 +230,22 @@ handle_event() {
 
 # ---- grants
 
-# extend TIME: let the server run until then. This also revives an expired lease.
+# extend TIME [SPARED]: let the server run until then. This also revives an expired lease.
 extend() {
-	[ "$1" -le "$DEADLINE" ] || DEADLINE=$1 SPARED=no
+	[ "$1" -le "$DEADLINE" ] || DEADLINE=$1 SPARED=${2:-no}
 	[ "$PHASE" != expired ] || [ "$DEADLINE" -le "$NOW" ] || PHASE=armed
 }
 
-# renew EPOCH TIME: the daemon was still vouching at that time.
+# renew EPOCH TIME [LENGTH]: the daemon was still vouching at that time. The next renewal is missed at
+# MISSED_AT, or once a heartbeat from OVERDUE_AT on has not found it.
 renew() {
 	is_armed_phase "$PHASE" && [ "$1" -ge "$EPOCH" ] && [ "$2" -gt "$RENEWED" ] && [ "$2" -le "$NOW" ] || return 0
 	RENEWED=$2 BASE_LSN=$LAST_LSN SAMPLES=''
 	[ "$2" -le "$COVERED" ] || COVERED=$2
-	extend "$(($2 + GRANT))"
+	length=${3:-$GRANT} overdue_at=$(($2 + MISSED_AFTER)) missed_at=$(($2 + MISSED_AFTER))
+	[ -z "${3-}" ] || overdue_at=$(($2 + length * 3 / 7)) missed_at=$(($2 + length * 3 / 7 + 70))
+	[ "$missed_at" -le "$MISSED_AT" ] || OVERDUE_AT=$overdue_at MISSED_AT=$missed_at
+	if [ "${3:-$SHORT_BELOW}" -lt "$SHORT_BELOW" ]; then extend "$(($2 + length))" short; else extend "$(($2 + length))"; fi
 }
 
 # retain ID TIME BACKEND: the keeper saw after that time that no daemon ran (keeper/lease.py). That
@@ -244,9 +257,9 @@ retain() {
 }
 
 # Succeed if the daemon or the keeper has just granted the full time.
-is_granted() { [ "$((NOW - RENEWED))" -lt "$MISSED_AFTER" ] || [ "$((NOW - RETAINED))" -lt "$MISSED_AFTER" ]; }
+is_granted() { [ "$NOW" -lt "$MISSED_AT" ] || [ "$((NOW - RETAINED))" -lt "$MISSED_AFTER" ]; }
 
-is_missed() { [ "$((NOW - RENEWED))" -ge "$MISSED_AFTER" ] || [ "$STOPPING" = yes ] || is_suspended; }
+is_missed() { [ "$NOW" -ge "$MISSED_AT" ] || [ "$SAMPLED" -ge "$OVERDUE_AT" ] || [ "$STOPPING" = yes ] || is_suspended; }
 
 # Nobody was asked while this process was stalled or being restarted, so allow one round of questions.
 # That stays within the daemon's margin, unless the server has already run unwatched beyond it and
@@ -262,7 +275,7 @@ keep_lease() {
 	suspend_if_overloaded
 	if [ "$((NOW - HANDLED))" -ge 200 ] || is_suspended; then spare; fi
 	HANDLED=$NOW
-	[ "$PHASE" != armed ] || [ "$NOW" -lt "$DEADLINE" ] || PHASE=expired
+	[ "$PHASE" != armed ] || [ "$NOW" -lt "$DEADLINE" ] || { PHASE=expired && pause_after_short_lease; }
 	if is_suspended && ! keep_suspended; then
 		[ "$PHASE" != expired ] || keep_down
 		continue_server
@@ -287,7 +300,11 @@ keep_lease() {
 }
 
 # Succeed if the witnesses have stopped answering, so that the loss of the daemon would stop the server.
-is_alone() { [ "$((ASKED - VOUCHED))" -gt "$((REHEARSE_EVERY * 3 / 2))" ] && [ "$((NOW - ASKED))" -gt 300 ]; }
+# That does no harm while commits are synchronous and no standby acknowledges them.
+is_alone() {
+	[ "$((ASKED - VOUCHED))" -gt "$((REHEARSE_EVERY * 3 / 2))" ] && [ "$((NOW - ASKED))" -gt 300 ] || return 1
+	[ "$IS_SIZED" = no ] || { [ "$LAST_LSN" != 0 ] && [ "$((NOW - ADVANCED))" -lt "$((REHEARSE_EVERY / 2))" ]; }
+}
 
 # While renewals are missing, one witness is asked in a session that stays open, because an
 # overloaded host cannot log in twice a second. Logins ask all witnesses if that is not enough.
@@ -318,18 +335,21 @@ is_serving() {
 }
 
 # The grant counts from the end of the login, which takes most of the round trips. On a link that
-# replication saturates, a grant that included the login would have ended before it arrived.
+# replication saturates, a grant that included the login would have ended before it arrived. A
+# rehearsal grants nothing, so it leaves the daemon's hold where it is.
 ask_witness() {
 	ASK_SECONDS=6 ASK_CONNECT_S=5
+	if is_missed; then question=grants; else question=vouches; fi
 	needs_login || ASK_PASSFILE=no-password
 	# shellcheck disable=SC2016 # psql's shell expands it
-	vouches "$1" -c '\! read -r seconds _ </proc/uptime && echo "logged_in=${seconds%.*}${seconds#*.};"' || {
+	"$question" "$1" -c '\! read -r seconds _ </proc/uptime && echo "logged_in=${seconds%.*}${seconds#*.};"' || {
 		case $ASK_PASSFILE:$reply in no-password:*fe_sendauth:*) emit prompted "$ID" ;; esac
 		return
 	}
 	logged_in=${reply#*logged_in=}
 	logged_in=${logged_in%%;*}
 	! is_number "$logged_in" || [ "$logged_in" -le "$ASKED" ] || ASKED=$logged_in
+	is_missed || ASKED=0
 	emit vouched "$ID" "$ASKED" "$1" "$PEER_BYTES"
 	is_missed || emit logged_in "$NOW" "$LAST_LSN"
 }
@@ -350,10 +370,6 @@ note_witness() {
 	[ "$3" -le "$BASE_LSN" ] || BASE_LSN=$3
 	cover_samples
 	is_missed || return 0
-	if [ "$((NOW - RENEWED))" -ge "$((HOLD / 3))" ] && [ "$((NOW - HOLD_CHECKED))" -ge "$((HOLD / 6))" ]; then
-		HOLD_CHECKED=$NOW
-		in_background take_hold "$2"
-	fi
 	[ "$((NOW - WITHDRAWN))" -ge "$WITHDRAW_EVERY" ] && should_release || return 0
 	withdraw "$2"
 }
@@ -376,10 +392,6 @@ cover_samples() {
 }
 
 # ---- release
-
-# A daemon that reaches only the witnesses leaves a slot there, to show that it still needs the
-# lease. That grants no time. The slot is dropped, so that each one counts once.
-take_hold() { on_peer "$1" -c "DROP_REPLICATION_SLOT $MARKER$ID$HOLD_SUFFIX" && emit held "$ID"; }
 
 # The daemon may have no SSH access to see that the gate or the watcher's unit was removed.
 check_safeguards() {

@@ -1,4 +1,5 @@
-# What the watcher does on a host that is too overloaded to keep the lease.
+# How the watcher suspends the server: when a short lease has expired, and on a host that is too
+# overloaded to keep the lease.
 #
 # Under a CPU quota the kernel may ignore priorities, so that each process waits seconds for its turn.
 # The watcher can then neither get an answer nor kill the server on time. It therefore suspends the
@@ -9,21 +10,34 @@
 # able to continue the server.
 
 RELEASE_WITHIN=200 # after this, a renewal ends the suspension too
-SUSPEND_LIMIT=600 STARVED_SUSPEND_LIMIT=3000
+PAUSE_LIMIT=350 SUSPEND_LIMIT=600 STARVED_SUSPEND_LIMIT=3000
 
 is_suspended() { [ -n "$SUSPENDED_PIDS" ]; }
 
 # After a stall, this may be the watcher's last turn before the deadline, so it cannot wait for that.
 suspend_if_overloaded() {
-	[ "$IN_UNIT $STOPPING $PHASE" = 'yes no armed' ] && ! is_suspended && is_missed || return 0
+	[ "$IN_UNIT $STOPPING $PHASE" = 'yes no armed' ] && [ "$SPARED" != short ] && ! is_suspended && is_missed || return 0
 	is_starved || return 0
 	is_recent "$STALLED" || is_recent "$LAST_REFUSED" || [ "$NOW" -ge "$DEADLINE" ] || return 0
-	read_backend && is_not_stopped "$BACKEND" "$STATE" && { true >"$RUN/suspended"; } 2>/dev/null || return 0
-	SUSPENDED_POSTMASTER=$PARENT LEFT_RUNNING=" $BACKEND $RENEWER "
-	suspend_server || { continue_server && return; }
-	SUSPENDED=$NOW ASKED=0 LOGGED_IN=$NOW WITHDRAWN=0
+	read_backend && is_not_stopped "$BACKEND" "$STATE" && begin_suspension || return 0
+	ASKED=0 LOGGED_IN=$NOW WITHDRAWN=0
 	case $WITNESSES in *' '*) LOGGED_IN=0 ;; esac # The session's witness may be down.
 	report "suspended PostgreSQL, because this host is too slow to keep the dead-man switch's lease."
+}
+
+# A late answer then costs only a pause. The server is killed when a full lease would have expired.
+pause_after_short_lease() {
+	[ "$IN_UNIT $STOPPING $SPARED" = 'yes no short' ] && ! is_suspended || return 0
+	{ read_backend || find_titled walwriter; } && begin_suspension || return 0
+	IS_PAUSED=yes
+	report "suspended PostgreSQL, because neither failoverd nor a standby has vouched for it in time."
+}
+
+# Suspend the postmaster PARENT and its children.
+begin_suspension() {
+	{ true >"$RUN/suspended"; } 2>/dev/null || return 1
+	SUSPENDED_POSTMASTER=$PARENT LEFT_RUNNING=" $BACKEND $RENEWER " SUSPENDED=$NOW
+	suspend_server || { continue_server && return 1; }
 }
 
 # The two sessions that carry renewals keep running. The postmaster is first, so that it adds no child.
@@ -50,8 +64,10 @@ discount_stall() {
 keep_suspended() {
 	is_suspended && is_armed_phase "$PHASE" || return 1
 	! is_granted || [ "$((NOW - SUSPENDED))" -lt "$RELEASE_WITHIN" ] || return 1
+	limit=$SUSPEND_LIMIT
+	[ "$IS_PAUSED" = no ] || { [ "$PHASE" = expired ] && limit=$PAUSE_LIMIT; } || return 1
 	# If the lease is extended but cannot be released, the server must not stay suspended for good.
-	if [ "$((NOW - SUSPENDED))" -ge "$SUSPEND_LIMIT" ]; then
+	if [ "$((NOW - SUSPENDED))" -ge "$limit" ]; then
 		if [ "$PHASE" = armed ]; then
 			[ "$VOUCHED" -le "$SUSPENDED" ] || [ "$SPARED" = yes ] || return 1
 		else # On a starved host, the peers' silence may be due to the host itself.
@@ -65,7 +81,7 @@ continue_server() {
 	# shellcheck disable=SC2086 # one word per process
 	kill -CONT $SUSPENDED_PIDS 2>/dev/null
 	! is_suspended || [ "$PHASE" = expired ] || report "continued PostgreSQL."
-	SUSPENDED_PIDS='' STALLED=0
+	SUSPENDED_PIDS='' STALLED=0 IS_PAUSED=no
 	echo continued 2>/dev/null >"$RUN/suspended" || rm -f "$RUN/suspended"
 }
 
@@ -93,7 +109,8 @@ note_refusal() {
 # An expired lease is revived on the same evidence as would permit a start (rule 19).
 ask_to_continue() {
 	keep_session
-	[ "$((NOW - ASKED))" -ge 200 ] || return 0
+	if [ "$IS_PAUSED" = yes ] && ! is_starved; then interval=$ASK_EVERY; else interval=200; fi
+	[ "$((NOW - ASKED))" -ge "$interval" ] || return 0
 	ASKED=$NOW
 	in_background ask_peers_to_continue
 }

@@ -9,13 +9,17 @@
 
 # Each row of this statement is an event for the watcher. A sample is the WAL position up to which
 # commits may have been acknowledged. If they wait for receivers, that is as far as those have
-# flushed. The keeper does not count, because a failover gets its WAL.
+# flushed. The keeper does not count, because a failover gets its WAL. A sized renewal precedes the
+# sample, which would otherwise count as a heartbeat that has not found it.
 #
 # If only failoverd is connected, the second statement ends the session for a smart shutdown. The
 # lease stays armed. The backend reads postmaster.pid, because the main loop must not wait for the
 # disk, and does so apart from the heartbeat, which must work even if no file can be read.
 # shellcheck disable=SC2016 # these are SQL parameters
 HEARTBEAT="prepare heartbeat(text, text) as
+select substr(application_name, 11) || ' ' || pid from pg_stat_get_activity(null)
+ where application_name ~ '^failoverd_renews_for [0-9]{1,15} [0-9]{1,15} [1-9][0-9]{2,3}\$' and pg_get_userbyid(usesysid) = :'role'
+union all
 select 'sample ' || \$1 || ' ' || (case
   when current_setting('synchronous_standby_names') = '' or current_setting('synchronous_commit') in ('off', 'local')
   then pg_current_wal_flush_lsn()
@@ -143,15 +147,19 @@ ask_in_session() {
 	[ -n "$WITNESS_PSQL" ] || open_witness_session || return 1
 	QUESTION=$NOW
 	[ "$#" = 0 ] || "$@"
+	[ "$((NOW - HOLD_TAKEN))" -lt "$TAKE_HOLD_EVERY" ] || drop_in_session "$MARKER$ID$HOLD_SUFFIX" took
 	printf '%s \\gset\n' IDENTIFY_SYSTEM 'SHOW primary_slot_name' 'SHOW transaction_read_only' >&4
 	printf '\\echo answered %s :systemid :timeline :xlogpos :transaction_read_only :primary_slot_name\n' "$NOW" >&4
 }
 
-# Drop the marker before the question, as withdraw_marker does. 42704 is undefined_object.
+# Drop the marker before the question, as withdraw_marker does.
 withdraw_in_session() {
 	WITHDRAWS=sent
-	printf '%s\n' '\set ON_ERROR_STOP off' "DROP_REPLICATION_SLOT $MARKER$ID;" "\\echo withdrew $NOW :SQLSTATE" '\set ON_ERROR_STOP on' >&4
+	drop_in_session "$MARKER$ID" withdrew
 }
+
+# drop_in_session SLOT EVENT: drop a slot, and report the SQLSTATE. 42704 is undefined_object.
+drop_in_session() { printf '%s\n' '\set ON_ERROR_STOP off' "DROP_REPLICATION_SLOT $1;" "\\echo $2 $NOW :SQLSTATE" '\set ON_ERROR_STOP on' >&4; }
 
 # An error ends psql, so that it never repeats the values of an earlier answer.
 open_witness_session() {
@@ -173,6 +181,7 @@ note_answer() {
 		release "$WHY_RELEASE"
 		return
 	fi
+	[ "$((asked_at - HOLD_TAKEN))" -lt "$TAKE_HOLD_EVERY" ] || asked_at=0 # The hold may still be there.
 	note_witness "$asked_at" "$SESSION_WITNESS" "$PEER_BYTES"
 }
 
@@ -189,7 +198,7 @@ close_witness_session() {
 		forget_job "$WITNESS_PSQL"
 		replace_questions
 	fi
-	WITNESS_PSQL='' QUESTION=0 WITHDRAWS=no HAS_ANSWERED=no
+	WITNESS_PSQL='' QUESTION=0 WITHDRAWS=no HAS_ANSWERED=no HOLD_TAKEN=0
 }
 
 # Give the next session a FIFO that no earlier psql can read. It is made in advance, because the main

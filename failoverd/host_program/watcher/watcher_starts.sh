@@ -150,7 +150,7 @@ ask_all_peers() {
 	answers=$(
 		ASK_BY_NAME=yes # After a power cut, another node may have a peer's last known address.
 		for peer_name in $peers; do
-			if vouches "$peer_name"; then echo "$PEER_BYTES"; else echo "$PEER_PROBLEM"; fi &
+			if grants "$peer_name"; then echo "$PEER_BYTES"; else echo "$PEER_PROBLEM"; fi &
 		done
 		wait
 	)

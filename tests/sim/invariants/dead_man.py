@@ -81,7 +81,7 @@ class DeadManChecks:
     # No harm.
 
     def killing(self, host: Host) -> None:
-        """Check that the watcher kills no primary that a daemon or a witness could vouch for."""
+        """Check that the watcher stops no primary that a daemon or a witness could vouch for."""
         now, reached = self.world.now, self.vouching_since.get(host.name, {})
         if now == host.server.started_at and not host.is_protected:
             return  # Without a gate, a start under an expired lease is killed and then repeated.

@@ -184,7 +184,7 @@ class Invariants:
             case "expired", (Server() as server, Daemon() as d):
                 self.recovery.fenced_from_outside(d, self.world.hosts[server.name])
                 self.dead_man.counted_as_expired(d, server, excused=self._excused(server))
-            case "killing", Host() as host:
+            case "killing" | "pausing", Host() as host:
                 self.dead_man.killing(host)
             case "acts", Act() as act:
                 self._acts(act)

@@ -5,11 +5,11 @@ from collections.abc import Callable
 
 from failoverd.core.facts.cluster import GateState, Guard
 from failoverd.core.facts.dead_man import RENEWAL_SLACK_S
-from failoverd.core.facts.reserved_names import MARKER_SLOT
+from failoverd.core.facts.reserved_names import HOLD_SUFFIX, MARKER_SLOT
 from tests.sim.model.host_request import DONE, EXPIRED, NOT_DONE, STALE_EPOCH, Act, Answer
 from tests.sim.model.kernel import Join, Steps
 from tests.sim.model.postgres import Host, Lease, Record
-from tests.sim.model.watcher import HOLD_SUFFIX, Watcher, ask
+from tests.sim.model.watcher import Watcher, ask
 from tests.sim.model.world import World
 
 
@@ -76,7 +76,7 @@ def _arm_lease(world: World, watcher: Watcher, lease: Lease, act: Act) -> Steps:
         return Answer(NOT_DONE, "it took too long, or the lease cannot be written")
     host.lease = lease
     if watcher.is_running:
-        watcher.load(host.booted_at + act.sent)
+        watcher.load(host.booted_at + act.sent, lease.grant_s if act.mode == "sized" else None)
     yield world.random.uniform(0.05, 0.3)
     if host.watcher is not watcher:
         return None
@@ -92,6 +92,7 @@ def _arm_lease(world: World, watcher: Watcher, lease: Lease, act: Act) -> Steps:
         "armed_postmaster_started": int(host.server.started_at),
         "witness": lease.witnesses,
         "supervised": lease.mode == "supervised",
+        "sized": watcher.knows_sizes and host.has_units,
     }
     return Answer(DONE, fields=fields)
 
@@ -139,8 +140,10 @@ def _expire(world: World, host: Host, act: Act) -> Answer:
 
 
 def _hold(world: World, host: Host, act: Act) -> Answer:
-    """On a witness, leave a request to keep the lease."""
+    """Create the hold on a witness."""
     server = host.server
+    if late := _too_late(world, host, act):
+        return late
     if not server.lets_in(world.now) or host.disk_full:
         return Answer(NOT_DONE, "the slot cannot be created")
     if act.arming in server.marker_slots:

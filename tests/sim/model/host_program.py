@@ -94,6 +94,7 @@ def facts(world: World, host: Host, seen_at: float) -> HostFacts:
         guard_predates_boot=server.guard is Guard.OURS and marker[2] < host.booted_at,
         epoch=Epoch(host.epoch),
         is_epoch_owned=bool(host.owner),
+        has_sized_watcher=bool(host.has_units and host.watcher and host.watcher.knows_sizes),
         dead_man=host.watcher.status,
         has_disk_fault=host.is_disk_hung or host.disk_full,
         start_gate=host.gate,

@@ -162,6 +162,7 @@ def _fields_of(facts: HostFacts) -> dict[str, object]:
         "uptime": facts.uptime_s,
         "disk_fault": facts.has_disk_fault,
         "epoch_owned": facts.is_epoch_owned,
+        "sized": facts.has_sized_watcher,
         "shutting_down": facts.is_host_shutting_down,
         "guard_predates_boot": facts.guard_predates_boot,
         "own_timeline": facts.wal_timeline,

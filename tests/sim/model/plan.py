@@ -106,6 +106,8 @@ class Plan:
     losses: tuple[HostLoss, ...] = ()
     has_real_probes: bool = False
     """Whether the leader polls with failoverd/probe itself, instead of with a model of it."""
+    has_old_watchers: bool = False
+    """Whether the hosts still have the watcher of the previous release."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,7 +231,7 @@ def _with_defaults(plan: Plan, rng: random.Random) -> Plan:
         plan.seed, faults, policy, None, ("",) * len(names), 1,
         rebuilds=False, foreign=False, rate_s=0.25, gates=("attached",) * len(names),
         trouble_ends=60.0, keeper_records=rng.choice((24, 10_000, 10_000)),
-        has_real_probes=theme in ("overloads", "stalls"),
+        has_real_probes=theme in ("overloads", "stalls"), has_old_watchers=plan.seed % 8 == 0,
     )  # fmt: skip
 
 

@@ -227,12 +227,13 @@ def _watcher_session(q: Query) -> Row | None:
 
 def _name_session(q: Query, name: str) -> None:
     """Pass on to the watcher what a daemon has written to its session's application_name."""
-    request, epoch, subject = name.split()
-    assert request in ("failoverd_renews", "failoverd_releases"), request
+    request, epoch, subject, *length = name.split()
+    assert request in ("failoverd_renews", "failoverd_renews_for", "failoverd_releases"), request
     if q.host.watcher is None:
         return
-    if request == "failoverd_renews":
-        q.host.watcher.renewal = (int(epoch), q.host.booted_at + int(subject) / 100, q.server.life)
+    if request != "failoverd_releases":
+        at, length_s = q.host.booted_at + int(subject) / 100, int(*length) / 100 or None
+        q.host.watcher.renewal = (int(epoch), at, length_s, q.server.life)
     else:
         q.host.watcher.release_request = (int(epoch), subject, q.world.now)
 
@@ -261,6 +262,8 @@ EXPRESSIONS: dict[str, Simulate] = {
         lambda q: q.server.timeline if q.server.stream else 0,
     "exists (select from pg_replication_slots where slot_name = $3)":
         lambda q: q.arguments[2].removeprefix(MARKER_SLOT) in q.server.marker_slots,
+    "exists (select from pg_replication_slots where slot_name = $4)":
+        lambda q: q.arguments[3].removeprefix(MARKER_SLOT) in q.server.marker_slots,
     "extract(epoch from clock_timestamp() + interval '2 s')::float8": lambda q: q.world.now + 2,
     "extract(epoch from clock_timestamp()) < $4::float8": lambda q: q.world.now < q.arguments[3],
     "extract(epoch from clock_timestamp()) >= $4::float8": lambda q: q.world.now >= q.arguments[3],

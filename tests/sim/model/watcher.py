@@ -13,9 +13,11 @@ from failoverd.core.facts.dead_man import (
     FIRED,
     HOLD_S,
     RELEASE_LEAD_S,
+    SHORT_BELOW_S,
+    TAKE_HOLD_EVERY_S,
     WITNESS_GRANT_S,
 )
-from failoverd.core.facts.reserved_names import FROZEN_SLOT
+from failoverd.core.facts.reserved_names import FROZEN_SLOT, HOLD_SUFFIX
 from failoverd.core.facts.values import NodeName
 from tests.sim.model.backends import leave_watcher_login
 from tests.sim.model.kernel import Join, Owner, Process, Steps
@@ -32,7 +34,7 @@ REQUEST_SHOWN_S = 0.5
 SUSPEND_LIMIT_S = seconds("SUSPEND_LIMIT")
 STARVED_SUSPEND_LIMIT_S = seconds("STARVED_SUSPEND_LIMIT")
 STARVED_FOR_S = 10.0
-HOLD_SUFFIX = "_held"
+PAUSE_LIMIT_S = seconds("PAUSE_LIMIT")
 CLEAN_EVERY_S = 5.0
 CRASH_WAIT_S = seconds("CRASH_WAIT")
 ARMED_CRASH_WAIT_S = seconds("ARMED_CRASH_WAIT")
@@ -60,11 +62,13 @@ def _answers(world: World, host: Host, name: NodeName) -> bool:
     return world.both_ways(host.name, name) and peer.runs and peer.server.lets_in(world.now)
 
 
-def ask(world: World, host: Host, name: NodeName) -> Steps:
+def ask(world: World, host: Host, name: NodeName, *, takes_hold: bool = False) -> Steps:
     """Return the peer's WAL position on the recorded timeline if it vouches, and otherwise None."""
     began = world.now
     yield world.delay(host.name, name)
     leave_watcher_login(world, host, name, host.watcher.most_logins if host.watcher else 1)
+    if takes_hold and _answers(world, host, name):
+        host.watcher.take_hold(name, began)
     if host.record is None or not vouches(world, host, name):
         return None
     peer = world.server(name)
@@ -89,8 +93,10 @@ class Watcher:
     """Since when a start has been wanted, or None if none is."""
     shown: tuple[str, float, int] | None = None
     """The session's application_name, when it was set, and the run of the server that has it."""
-    renewal: tuple[int, float, int] | None = None
-    """The epoch and time in the application_name of a daemon's session, and the server's run."""
+    renewal: tuple[int, float, float | None, int] | None = None
+    """The epoch, time and length in a daemon's application_name, and the server's run."""
+    knows_sizes: bool = True
+    """False for the watcher of the previous release."""
     release_request: tuple[int, str, float] | None = None
     """The epoch and the lease in a daemon's request over SQL, and when it was last made."""
     shown_release: tuple[str, float, int] | None = None
@@ -108,7 +114,11 @@ class Watcher:
     _stalled: float = -math.inf
     _refused: float = -math.inf
     _held: float = -math.inf
-    _hold_checked: float = -math.inf
+    _hold_taken: dict[NodeName, float] = field(default_factory=dict[NodeName, float])
+    _is_short: bool = False
+    _is_paused: bool = False
+    _overdue_at: float = -math.inf
+    _missed_at: float = -math.inf
     _last_position: int = 0
     _seen_position: int = 0
     _samples: list[tuple[float, int]] = field(default_factory=list[tuple[float, int]])
@@ -192,7 +202,7 @@ class Watcher:
 
     # Grants.
 
-    def load(self, sent: float = -math.inf) -> None:
+    def load(self, sent: float = -math.inf, length_s: float | None = None) -> None:
         """Read the lease from the disk. `sent` is the time of a new lease's first renewal."""
         lease = self.host.lease if self.host.record is not None else None
         if lease is None:
@@ -200,20 +210,26 @@ class Watcher:
             return
         if lease != self.lease:
             self.lease, self.phase, self.shown = lease, "armed", None
-            self.renewed = self.deadline = -math.inf
+            self.renewed = self.deadline = self._overdue_at = self._missed_at = -math.inf
+            self._hold_taken, self._is_short, self._is_spared = {}, False, False
             self._handled = self._covered = self.world.now
             if self.host.server.processes:
                 self.has_killed, self.deadline = False, self.world.now + WITNESS_GRANT_S
-        self.renew(lease.epoch, sent)
+        self.renew(lease.epoch, sent, length_s if self.knows_sizes else None)
         self.wake()
 
-    def renew(self, epoch: int, at: float) -> None:
+    def renew(self, epoch: int, at: float, length_s: float | None = None) -> None:
         if self.lease is None or not self.is_armed or epoch < self.epoch:
             return
         if self.renewed < at <= self.world.now:
             self.renewed, self._seen_position, self._samples = at, self._last_position, []
             self._covered = max(self._covered, at)
-            self._extend(at + self.lease.grant_s)
+            overdue_at = at + (MISSED_AFTER_S if length_s is None else length_s * 3 / 7)
+            missed_at = overdue_at + (0.0 if length_s is None else 0.7)
+            if missed_at > self._missed_at:
+                self._overdue_at, self._missed_at = overdue_at, missed_at
+            is_short = length_s is not None and length_s < SHORT_BELOW_S
+            self._extend(at + (length_s or self.lease.grant_s), is_short=is_short)
 
     def retain(self, name: str, at: float) -> None:
         is_heard = self.is_running and self.host.server.lets_in(self.world.now)
@@ -231,16 +247,17 @@ class Watcher:
             self.want_start()
         return True
 
-    def _extend(self, until: float) -> None:
+    def _extend(self, until: float, *, is_short: bool = False) -> None:
         if until > self.deadline:
-            self.deadline, self._is_spared = until, False
+            self.deadline, self._is_spared, self._is_short = until, is_short, is_short
         if self.phase == "expired" and self.deadline > self.world.now:
             self.phase, self._handled = "armed", self.world.now
             self.wake()
 
     @property
     def _is_missed(self) -> bool:
-        return self.world.now - self.renewed >= MISSED_AFTER_S or self._is_suspended
+        is_overdue = self.world.now >= self._missed_at or self._sampled >= self._overdue_at
+        return is_overdue or self._is_suspended
 
     def _spare(self) -> None:
         """Allow one round of questions after a time in which nobody was asked."""
@@ -255,12 +272,15 @@ class Watcher:
         now = self.world.now
         if now - self._handled >= 2.0:
             self._stalled = now
-            self._suspend()
+            if not self._is_short:
+                self._suspend()
         if now - self._handled >= 2.0 or self._is_suspended:
             self._spare()
         if self.phase == "armed" and now >= self.deadline:
-            self.phase, self.shown = "expired", None
+            self.phase, self.shown = "expired", self.shown if self._pause() else None
         self._handled = now
+        if self._is_paused and self._is_suspended and self.phase == "expired":
+            self._keep_paused_session()
         self._keep_suspended()
         if self.phase == "armed":
             self._keep_session()
@@ -285,10 +305,14 @@ class Watcher:
             self._last_position = position
             self._samples.append((world.now, self._last_position))
             self._cover_samples()
-        if self.renewal is not None and self.renewal[2] == server.life:
-            self.renew(*self.renewal[:2])
+        self._read_renewal()
         if self.release_request is not None:
             self._release_on_request(*self.release_request)
+
+    def _read_renewal(self) -> None:
+        if self.renewal is not None and self.renewal[3] == self.host.server.life:
+            assert self.knows_sizes or self.renewal[2] is None, "this watcher would ignore that"
+            self.renew(*self.renewal[:3])
 
     def _release_on_request(self, epoch: int, name: str, at: float) -> None:
         world, self.release_request = self.world, None
@@ -326,7 +350,9 @@ class Watcher:
 
     def _ask_witness(self, lease: Lease, name: NodeName) -> Steps:
         asked_at = self.world.now
-        position = yield from ask(self.world, self.host, name)
+        is_due = asked_at - self._hold_taken.get(name, -math.inf) >= TAKE_HOLD_EVERY_S
+        is_due = is_due and (self.knows_sizes or asked_at - self.renewed >= HOLD_S / 3)
+        position = yield from ask(self.world, self.host, name, takes_hold=is_due)
         if position is None and _answers(self.world, self.host, name):
             self._note_refusal()
         if position is None or (self.lease, self.phase) != (lease, "armed"):
@@ -334,10 +360,6 @@ class Watcher:
         self._extend(asked_at + WITNESS_GRANT_S)
         self._seen_position = max(self._seen_position, position)
         self._cover_samples()
-        now = self.world.now
-        if now - self.renewed >= HOLD_S / 3 and now - self._hold_checked >= HOLD_S / 6:
-            self._hold_checked = now
-            self._spawn(self._take_hold(lease, name))
         why = self._why_release(lease) if self._is_missed else ""
         if not why or not (yield from self._drop_marker(lease, name)):
             return
@@ -360,14 +382,33 @@ class Watcher:
             server.is_held_by_watcher, server.stopped, server.stopped_as = True, True, "T"
             self._suspended = self.world.now
 
+    def _pause(self) -> bool:
+        """Suspend the server if its lease was short, and return whether it is suspended now."""
+        server = self.host.server
+        if not self._is_short or self._is_suspended or server.recovery or not server.postmaster:
+            return False
+        self.world.log(self.host.name, "is paused by its watcher")
+        self.world.happened("pausing", self.host)
+        server.is_held_by_watcher, server.stopped, server.stopped_as = True, True, "T"
+        self._suspended, self._is_paused = self.world.now, True
+        return True
+
+    def _keep_paused_session(self) -> None:
+        """Read a renewal that had arrived before the pause. Later ones come over SSH here."""
+        if self.shown is not None:
+            self._read_renewal()
+
     def _keep_suspended(self) -> None:
         if not self._is_suspended:
+            self._is_paused = False
             return
         now = self.world.now
-        is_renewed = now - self.renewed < MISSED_AFTER_S
+        is_renewed = now < self._missed_at
         is_starved = self.phase == "expired" and now - self._stalled < STARVED_FOR_S
-        limit_s = STARVED_SUSPEND_LIMIT_S if is_starved else SUSPEND_LIMIT_S
-        if now - self._suspended >= (RELEASE_WITHIN_S if is_renewed else limit_s):
+        limit_s = PAUSE_LIMIT_S if self._is_paused else SUSPEND_LIMIT_S
+        limit_s = STARVED_SUSPEND_LIMIT_S if is_starved else limit_s
+        is_revived = self._is_paused and self.phase == "armed"
+        if is_revived or now - self._suspended >= (RELEASE_WITHIN_S if is_renewed else limit_s):
             self._continue()
             return
         self.host.server.stopped = True
@@ -391,7 +432,9 @@ class Watcher:
             self._extend(began + WITNESS_GRANT_S)
 
     def _ask_all(self, peers: tuple[NodeName, ...]) -> Steps:
-        questions = [self._spawn(ask(self.world, self.host, name)) for name in peers]
+        takes_hold = self.is_armed and self.knows_sizes
+        asked = (ask(self.world, self.host, name, takes_hold=takes_hold) for name in peers)
+        questions = list(map(self._spawn, asked))
         for question in questions:
             yield Join(question, math.inf)
         return [question.value for question in questions]
@@ -411,10 +454,10 @@ class Watcher:
         is_behind = now - self._covered - idle_s > lease.grant_s - RELEASE_LEAD_S
         return "every witness lags, or the lag cannot be measured" if is_behind else ""
 
-    def _take_hold(self, lease: Lease, name: NodeName) -> Steps:
-        yield self.world.delay(self.host.name, name)
-        server, slot = self.world.server(name), lease.name + HOLD_SUFFIX
-        if _answers(self.world, self.host, name) and slot in server.marker_slots:
+    def take_hold(self, name: NodeName, asked_at: float) -> None:
+        server, slot = self.world.server(name), self.name + HOLD_SUFFIX
+        self._hold_taken[name] = asked_at
+        if slot in server.marker_slots:
             server.marker_slots -= {slot}
             self._held = self.world.now
 

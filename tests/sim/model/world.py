@@ -303,7 +303,7 @@ class World:
             host.rejoin.process.alive = False
         if host.watcher is not None:
             host.watcher.process.alive = False
-            host.watcher = type(host.watcher)(self, host)
+            host.watcher = type(host.watcher)(self, host, knows_sizes=host.watcher.knows_sizes)
         host.permit_until, host.start_waits_until, host.stopped_on_purpose_at = None, 0.0, None
         server = host.server
         if (

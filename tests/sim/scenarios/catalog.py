@@ -26,6 +26,7 @@ from tests.sim.scenarios.promotions_by_hand import promotion_scenarios
 from tests.sim.scenarios.rebuilds import ladder_scenarios, rebuild_scenarios
 from tests.sim.scenarios.restores import restore_scenarios
 from tests.sim.scenarios.rolling_restarts import rolling_restart_scenarios
+from tests.sim.scenarios.short_lease import short_lease_scenarios
 from tests.sim.scenarios.single_safeguard import single_safeguard_scenarios
 from tests.sim.scenarios.stalls import stall_scenarios
 from tests.sim.scenarios.unattended import unattended_scenarios
@@ -93,6 +94,7 @@ def scenarios(every: int = 1) -> Iterator[tuple[str, Plan]]:
     yield from follower_scenarios(plan, every)
     yield from unattended_scenarios(plan, every)
     yield from primary_lease_scenarios(plan, every)
+    yield from short_lease_scenarios(plan, every)
     yield from keeper_scenarios(plan, every)
     yield from promotion_scenarios(plan, every)
     yield from image_scenarios(plan, every)

@@ -9,9 +9,13 @@ from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.dead_man import (
     EXPIRY_MARGIN_S,
     LONGEST_WITNESS_GRANT_S,
+    SHORT_GRANT_S,
+    SHORT_MARGIN_S,
+    TAKE_HOLD_EVERY_S,
     Arming,
     Phase,
     Renewals,
+    after_sized_request,
 )
 from failoverd.core.facts.evidence import CommandRun, ProofKind
 from failoverd.core.facts.values import Epoch, Instant
@@ -20,7 +24,7 @@ from failoverd.core.state.effects import Fence, StopMode
 from failoverd.effects.attempt import ROLE, Attempt
 from failoverd.effects.context import EffectContext
 from failoverd.effects.dead_man_proof import IS_DETACHED, dead_man_expired
-from failoverd.effects.fence_evidence import SAMPLE_INTERVAL_S, AfterNoProof, Alive, NoProof
+from failoverd.effects.fence_evidence import AfterNoProof, Alive, NoProof
 from failoverd.transport.host import HostAnswer
 from failoverd.transport.postgres import SqlAnswer
 from tests.support.builders import PG1, PG2, PG3, look, watching
@@ -46,6 +50,7 @@ class World:
     frozen_from: float = 0.0
     frozen_until: float = math.inf
     marked_until: float = math.inf
+    has_hold: bool = False
     witness_answers: bool = True
     primary_answers_from: float = math.inf
     host_answers_from: float = math.inf
@@ -68,6 +73,7 @@ class ScriptedAttempt(Attempt):
             assert arguments[::2] == ("failoverd_frozen_2", "failoverd_armed_m1")
             is_frozen = world.frozen_from <= world.elapsed_s < world.frozen_until
             row = {"frozen": is_frozen, "marked": world.elapsed_s < world.marked_until}
+            row["held"] = world.has_hold
         elif statement == ROLE and world.elapsed_s >= world.primary_answers_from:
             row = {"in_recovery": False}
         return SqlAnswer(look(Outcome.OK if row else Outcome.TIMED_OUT, virtual_now()), row or {})
@@ -120,9 +126,38 @@ def test_proof_waits_for_the_last_renewal_and_for_the_last_grant_of_a_witness():
     assert prove(LEASE, frozen_from=4) == 4 + AFTER_FREEZE_S
 
 
+SIZED = replace(SUPERVISED, is_sized=True)
+SHORT = after_sized_request(
+    Renewals(held_by={PG2: Instant(BEGAN - 60)}), Instant(BEGAN - 3), SHORT_GRANT_S
+)
+
+
+def test_witness_that_still_has_its_hold_has_granted_nothing():
+    assert prove(SIZED, SHORT, has_hold=True) == SHORT_GRANT_S + SHORT_MARGIN_S - 3
+    assert prove(SIZED, SHORT, has_hold=False) == AFTER_FREEZE_S
+
+
+def test_hold_counts_only_for_a_watcher_that_takes_it_and_from_its_creation():
+    assert prove(SUPERVISED, SHORT, has_hold=True) == AFTER_FREEZE_S
+    assert prove(SIZED, replace(SHORT, held_by={}), has_hold=True) == AFTER_FREEZE_S
+    recent = replace(SHORT, held_by={PG2: Instant(BEGAN - 4)})
+    assert prove(SIZED, recent, has_hold=True) == TAKE_HOLD_EVERY_S - 4 + AFTER_FREEZE_S
+
+
+def test_earlier_daemon_may_have_created_the_hold_late():
+    inherited = replace(SIZED, inherited_at=Instant(BEGAN - 10))
+    assert prove(inherited, SHORT, has_hold=True) == AFTER_FREEZE_S
+
+
+def test_short_renewal_does_not_shorten_an_earlier_one():
+    long = after_sized_request(SHORT, Instant(BEGAN - 10), 22.0)
+    renewals = after_sized_request(long, Instant(BEGAN - 1), SHORT_GRANT_S)
+    assert prove(SIZED, renewals, has_hold=True) == 12 + EXPIRY_MARGIN_S
+
+
 def test_host_that_answers_ends_the_lease_early_once_the_witness_is_frozen():
     stop_failed = {"asked": [(PG1, "stop")], "host_answers_from": 0}
-    assert prove(LEASE, expires_early=True, frozen_from=1, **stop_failed) == 1 + SAMPLE_INTERVAL_S
+    assert prove(LEASE, expires_early=True, frozen_from=1, **stop_failed) == 1
     assert prove(LEASE, expires_early=False, **stop_failed) == 8
     with pytest.raises(Alive):
         prove(LEASE, expires_early=True, primary_answers_from=0, **stop_failed)

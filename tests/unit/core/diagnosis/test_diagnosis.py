@@ -204,10 +204,12 @@ def test_waiting_commit_is_healthy_while_sync_standby_is_connected():
 def test_threshold_requires_both_failed_rounds_and_elapsed_time():
     memory = watching().machine.memory
     failed = replace(memory, failed_rounds=3, last_alive_at=Instant(100))
-    assert past_threshold(failed, PAIR, Instant(103))
-    assert not past_threshold(failed, PAIR, Instant(102.9))
-    assert not past_threshold(replace(failed, failed_rounds=2), PAIR, Instant(110))
-    assert not past_threshold(replace(failed, last_alive_at=None), PAIR, Instant(110))
+    assert past_threshold(Diagnosis.HUNG, failed, PAIR, Instant(103))
+    assert not past_threshold(Diagnosis.HUNG, failed, PAIR, Instant(102.9))
+    assert not past_threshold(Diagnosis.HUNG, replace(failed, failed_rounds=2), PAIR, Instant(110))
+    assert not past_threshold(
+        Diagnosis.HUNG, replace(failed, last_alive_at=None), PAIR, Instant(110)
+    )
 
 
 def stopped_as(letters):

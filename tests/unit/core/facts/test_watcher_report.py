@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
+from failoverd.core.facts.dead_man import SLOW_TTL_S, TTL_S
 from failoverd.core.facts.watcher_report import RELEASED, WatcherReport, parse_report
 
 NAMES = st.text("0123456789abcdefghijklmnopqrstuvwxyz", min_size=1, max_size=32)
@@ -16,11 +17,11 @@ AGES = st.none() | st.floats()
 @pytest.mark.parametrize(
     ("text", "age_s", "report"),
     [
-        ("failoverd_watcher a1 500", 0.25, WatcherReport("a1", 525, False, True)),
-        ("failoverd_waiting a1 500", None, WatcherReport("a1", 500, False, False)),
-        ("failoverd_watcher a1 500", -3600.0, WatcherReport("a1", 500, False, True)),
-        ("failoverd_watcher a1 500", 2.6, WatcherReport("a1", 600, True, True)),
-        ("failoverd_watcher released 7", 0.0, WatcherReport(RELEASED, 7, False, True)),
+        ("failoverd_watcher a1 500", 0.25, WatcherReport("a1", 525, 0.25, True)),
+        ("failoverd_waiting a1 500", None, WatcherReport("a1", 500, 0, False)),
+        ("failoverd_watcher a1 500", -3600.0, WatcherReport("a1", 500, 0, True)),
+        ("failoverd_watcher a1 500", 2.6, WatcherReport("a1", 600, 2.6, True)),
+        ("failoverd_watcher released 7", 0.0, WatcherReport(RELEASED, 7, 0, True)),
     ],
 )
 def test_report_is_parsed_and_its_age_is_added_to_its_time(text, age_s, report):
@@ -60,3 +61,8 @@ def test_damaged_report_is_rejected_or_safe_to_send_back(at, inserted, deleted, 
     report = parse_report(text[:at] + inserted + text[at + deleted :], age_s)
     assert report is None or (report.name.isascii() and report.name.isalnum())
     assert report is None or report.uptime_cs >= 0
+
+
+def test_report_of_an_overloaded_host_may_be_older():
+    report = parse_report("failoverd_watcher a1 500", 2.6)
+    assert (report.is_stalled(TTL_S), report.is_stalled(SLOW_TTL_S)) == (True, False)

@@ -12,6 +12,7 @@ def is_restarted(settings: str, waited_cs: int = 1000) -> bool:
         SERVER=0 PID_FILE_PID=0 CONTROL_STATE='in production' GATE_STATE=closed RESTARTS=yes
         PHASE=armed RENEWED=0 SUSPENDED=0 GONE=0 KILLED=0 CRASH_STARTS=0
         {settings}
+        SAMPLED=0 OVERDUE_AT=$((RENEWED + 250)) MISSED_AT=$((RENEWED + 250))
         for NOW in 1000 {1000 + waited_cs}; do notice_exit; done
         if has_crashed; then echo "$WANTS_START"; else echo no; fi
     """

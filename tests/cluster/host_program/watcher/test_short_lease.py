@@ -1,0 +1,90 @@
+"""A short lease suspends the server at its end, and a witness's grant takes the hold (rule 21)."""
+
+import contextlib
+from pathlib import Path
+
+import pytest
+
+from failoverd.core.facts.dead_man import SHORT_MARGIN_S
+from failoverd.core.facts.reserved_names import HOLD_SUFFIX
+from failoverd.demo import postgres
+from tests.cluster.harness.lease import EPOCH, markers, uptime_cs
+from tests.cluster.harness.servers import host_client, wait_until
+
+pytestmark = pytest.mark.long
+
+SHORT_CS = 350
+
+
+@pytest.fixture
+def primary(gated, standby):
+    gated.restart_through_gate()
+    with gated.watcher_as_unit():
+        yield gated
+
+
+def state_of(pid):
+    with contextlib.suppress(OSError):
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0]
+    return "gone"
+
+
+def renew(primary):
+    sent_cs = uptime_cs()
+    primary.send_event(f"renews_for {EPOCH} {sent_cs} {SHORT_CS} 0")
+    return sent_cs
+
+
+async def arm_short(primary, standby, *peers):
+    """Arm the switch, create the hold, and renew until the deadline stems from a short grant."""
+    with primary.renewing():
+        answer = await primary.arm(standby, *peers, mode="sized", ttl="500")
+        assert answer.field("sized") == "yes"
+        name, host = answer.field("arming"), host_client(standby)
+        identity = {"system_identifier": (await host.facts()).system_identifier}
+        assert (await host.call("dead_man_hold", arming=name, **identity)).done
+
+    def is_short():
+        renew(primary)
+        watcher = primary.watcher()
+        return watcher.deadline == watcher.renewed + SHORT_CS
+
+    wait_until(is_short, "the earlier grants have been overtaken")
+    return name
+
+
+def set_frozen(standby, slot):
+    change = f"alter system set primary_slot_name = '{slot}';"
+    postgres.sql(standby, f"{change} select pg_reload_conf();")
+
+
+async def test_witness_grants_time_only_after_its_hold_is_gone(primary, standby):
+    name = await arm_short(primary, standby)
+    assert markers(standby) == [name, name + HOLD_SUFFIX]
+    deadline_cs = renew(primary) + SHORT_CS
+    wait_until(lambda: primary.watcher().deadline > deadline_cs, "the witness grants time")
+    assert markers(standby) == [name]
+
+
+async def test_server_is_suspended_at_the_deadline_and_killed_later(primary, standby):
+    await arm_short(primary, standby)
+    pid = postgres.postmaster_pid(primary.server)
+    set_frozen(standby, "failoverd_frozen_8")
+    deadline_cs = renew(primary) + SHORT_CS
+    wait_until(lambda: state_of(pid) == "T", "the server is suspended")
+    assert primary.watcher().deadline < deadline_cs + SHORT_MARGIN_S * 100
+    primary.wait_until_down()
+
+
+@pytest.mark.parametrize("voucher", ["daemon", "peers"])
+async def test_late_answer_costs_only_a_pause(primary, standby, voucher):
+    name = await arm_short(primary, standby)
+    pid = postgres.postmaster_pid(primary.server)
+    set_frozen(standby, "failoverd_frozen_8")
+    wait_until(lambda: state_of(pid) == "T", "the server is suspended")
+    if voucher == "peers":
+        set_frozen(standby, "")
+    with primary.renewing() if voucher == "daemon" else contextlib.nullcontext():
+        primary.wait_until_writable()
+        assert (postgres.postmaster_pid(primary.server), primary.watcher().phase) == (pid, "armed")
+    assert markers(standby) == [name]

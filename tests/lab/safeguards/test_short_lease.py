@@ -1,0 +1,107 @@
+"""The short lease of a synchronous primary neither outlasts a promotion nor ends a session."""
+
+import random
+import time
+
+import pytest
+
+from tests.lab.harness.clusters.installed import InstalledCluster
+from tests.lab.harness.operators.rolling_restart import gaps
+
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(400)]
+
+HAS_HOLD = "select count(*) from pg_replication_slots where slot_name ~ '^failoverd_armed_.*_held$'"
+FULL_GRANTS_END_S = 9
+SUSPENDED = "has vouched for it in time"
+
+
+@pytest.fixture
+def cluster(lab):
+    cluster = InstalledCluster.build(lab, defaults=True)
+    wait_for_short_lease(cluster)
+    return cluster
+
+
+def wait_for_short_lease(cluster):
+    cluster.wait_until_protected()
+    for standby in cluster.standbys:
+        standby.wait_for_sql(HAS_HOLD, "1", 60)
+    time.sleep(FULL_GRANTS_END_S + random.random())
+
+
+def watcher_log(server):
+    return server.run(["journalctl", "--no-pager", "-o", "short-precise", "-u", "*watch*"]).stdout
+
+
+def cut_off(cluster, server):
+    others = [host for host in cluster.hosts if host is not server]
+    cluster.lab.network.isolate(server, others)
+
+
+def assert_replaced_before_promotion(cluster, local, standby):
+    cluster.wait_until(cluster.promotions, 60, "the standby is asked to promote")
+    cluster.ledger.wait_for_node(standby.name, 60)
+    time.sleep(5)  # The local client keeps trying.
+    ((promoted_at, _),) = cluster.promotions()
+    assert local.commits[-1].at < promoted_at, "two primaries"
+    assert not cluster.lost_commits(cluster.ledger)
+    return promoted_at
+
+
+def test_isolated_primary_answers_no_local_client_after_the_promotion_request(lab, cluster):
+    primary, (standby,) = cluster.primary, cluster.standbys
+    local = lab.start_local_ledger(primary)
+    eager = lab.app.start_ledger(cluster.servers, on_every_node=True, rate=50)
+    cluster.isolate(primary)
+    promoted_at = assert_replaced_before_promotion(cluster, local, standby)
+    last, first = (
+        choose(commit.at for commit in eager.commits if commit.node == server.name)
+        for choose, server in ((max, primary), (min, standby))
+    )
+    print(f"outage {first - last:.2f} s, silent {promoted_at - local.commits[-1].at:.2f} s before")  # noqa: T201
+    assert SUSPENDED in watcher_log(primary)
+    assert "held=True" in cluster.monitor.failoverd("report", "--full").stdout
+
+
+def test_proof_waits_for_a_witness_that_has_granted_time(lab, cluster):
+    primary, (standby,) = cluster.primary, cluster.standbys
+    local = lab.start_local_ledger(primary)
+    lab.part(primary, cluster.monitor)
+    standby.wait_for_sql(HAS_HOLD, "0", 20)
+    time.sleep(random.uniform(0, 8))
+    lab.drop(standby, primary, port=5432)  # The primary still asks its witness.
+    assert_replaced_before_promotion(cluster, local, standby)
+
+
+def test_cuts_of_two_seconds_end_no_session(lab, cluster):
+    primary = cluster.primary
+    local = lab.start_local_ledger(primary)
+    for _ in range(8):
+        cut_off(cluster, primary)
+        time.sleep(2)
+        cluster.heal()
+        time.sleep(random.uniform(6, 8))
+    assert (gaps(local), cluster.promotions()) == (0, [])
+    print(watcher_log(primary), cluster.monitor.failoverd("history").stdout)  # noqa: T201
+
+
+def test_outage_of_the_whole_network_only_pauses_the_primary(lab, cluster):
+    primary, (standby,) = cluster.primary, cluster.standbys
+    local = lab.start_local_ledger(primary)
+    lab.part(cluster.monitor, standby)
+    cut_off(cluster, primary)
+    cluster.wait_until(lambda: SUSPENDED in watcher_log(primary), 20, "the server is suspended")
+    cluster.heal()
+    local.wait_for(100, 30)
+    assert (gaps(local), cluster.promotions()) == (0, [])
+
+
+def test_restart_and_loss_of_the_daemon_do_not_pause_the_primary(lab, cluster):
+    primary = cluster.primary
+    local = lab.start_local_ledger(primary)
+    cluster.monitor.systemctl("restart", "failoverd")
+    wait_for_short_lease(cluster)
+    cluster.power_off(cluster.monitor)
+    time.sleep(15)
+    assert gaps(local) == 0
+    assert "suspended" not in watcher_log(primary)
