@@ -6,11 +6,13 @@ import time
 import pytest
 
 from tests.lab.harness.clusters.installed import InstalledCluster
+from tests.lab.harness.hosts.server import APPLICATION_ROLE
 from tests.lab.harness.operators.rolling_restart import gaps
 
-pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(600)]
 
 HAS_HOLD = "select count(*) from pg_replication_slots where slot_name ~ '^failoverd_armed_.*_held$'"
+COUNT_PGBENCH = "select count(*) from pg_stat_activity where application_name = 'pgbench'"
 FULL_GRANTS_END_S = 9
 SUSPENDED = "has vouched for it in time"
 
@@ -27,6 +29,10 @@ def wait_for_short_lease(cluster):
     for standby in cluster.standbys:
         standby.wait_for_sql(HAS_HOLD, "1", 60)
     time.sleep(FULL_GRANTS_END_S + random.random())
+
+
+def is_armed(cluster):
+    return cluster.status()["dead_man"]["armed"]
 
 
 def watcher_log(server):
@@ -105,3 +111,51 @@ def test_restart_and_loss_of_the_daemon_do_not_pause_the_primary(lab, cluster):
     time.sleep(15)
     assert gaps(local) == 0
     assert "suspended" not in watcher_log(primary)
+
+
+def test_host_is_replaced_after_a_long_cut_from_its_standby(lab, cluster):
+    primary, (standby,) = cluster.primary, cluster.standbys
+    local = lab.start_local_ledger(primary)
+    lab.part(primary, standby)
+    cluster.assert_holds(lambda: is_armed(cluster), 80, "the switch stays armed")
+    cluster.monitor.systemctl("restart", "failoverd")
+    time.sleep(10)
+    assert (gaps(local), is_armed(cluster)) == (0, True)
+    cluster.power_off(primary)
+    assert_replaced_before_promotion(cluster, local, standby)
+
+
+def test_primary_behind_a_flapping_link_is_replaced(lab, cluster):
+    primary, (standby,) = cluster.primary, cluster.standbys
+    local = lab.start_local_ledger(primary)
+    for _ in range(4):
+        cut_off(cluster, primary)
+        time.sleep(6)
+        if cluster.promotions():
+            break
+        cluster.heal()
+        time.sleep(2)
+    assert cluster.promotions()
+    cluster.heal()
+    assert_replaced_before_promotion(cluster, local, standby)
+
+
+def test_saturated_primary_with_a_twentieth_of_a_core_stays_protected(lab, cluster):
+    primary, (standby,) = cluster.primary, cluster.standbys
+    target = f"host={primary.address} user={APPLICATION_ROLE} dbname=postgres"
+    primary.sql(f"grant create on schema public to {APPLICATION_ROLE}")
+    cluster.monitor.run(["pgbench", "-i", "-q", target], timeout_s=120)
+    load = cluster.monitor.spawn(["pgbench", "-n", "-N", "-c16", "-T90", target])
+    primary.wait_for_sql(COUNT_PGBENCH, "16")
+    primary.limit_cpu(0.05)
+    try:
+        cluster.assert_holds(lambda: is_armed(cluster), 80, "the switch stays armed")
+    finally:
+        print(cluster.monitor.run(["journalctl", "-o", "cat", "-u", "failoverd"]).stdout[-6000:])  # noqa: T201
+        primary.limit_cpu(None)
+        print(watcher_log(primary))  # noqa: T201
+    assert "aborted" not in load.communicate(timeout=60)[1]
+    cluster.power_off(primary)
+    cluster.wait_until(cluster.promotions, 60, "the standby is asked to promote")
+    cluster.ledger.wait_for_node(standby.name, 60)
+    assert not cluster.lost_commits(cluster.ledger)
