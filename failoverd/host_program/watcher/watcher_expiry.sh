@@ -160,9 +160,9 @@ last_resort() {
 		[ "$RENEWED" -le "$failed_at" ] || return 0
 		has_ended "$PSQL" "$QUERIES" || [ "$((NOW - SENT))" -lt 45 ] || send_heartbeat
 		emit drained
-		while read -r event first second _ <&6 && [ "$event" != drained ]; do
+		while read -r event first second third _ <&6 && [ "$event" != drained ]; do
 			read_now
-			[ "$event" != renews ] || renew "$first" "$second"
+			case $event in renews) renew "$first" "$second" ;; renews_for) renew "$first" "$second" "$third" ;; esac
 		done
 		read_now
 	done

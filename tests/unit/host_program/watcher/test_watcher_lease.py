@@ -116,3 +116,21 @@ def test_lease_is_given_up_before_unseen_commits_can_exceed_the_daemons_estimate
         done
     """
     assert run_in_watcher(ARMED + script).split() == ["kept", "released"]
+
+
+@pytest.mark.parametrize(
+    ("renewal", "result"),
+    [("renews 7 $NOW 99", ""), ("renews_for 7 $NOW 350 99", ""), ("tick", "killed")],
+    ids=["full", "sized", "none"],
+)
+def test_watcher_that_cannot_fork_kills_only_without_a_renewal(tmp_path, renewal, result):
+    script = f"""
+        DATA={tmp_path} PSQL='' SUSPENDED_PIDS=''
+        mkfifo $DATA/events && exec 6<>$DATA/events
+        read_now() {{ NOW=$((NOW + 1)); }}
+        has_ended() {{ emit "{renewal}"; }}
+        scan_without_forking() {{ :; }}
+        kill_processes() {{ echo killed; }}
+        last_resort
+    """
+    assert run_in_watcher(ARMED + script) == result
