@@ -300,10 +300,13 @@ keep_lease() {
 }
 
 # Succeed if the witnesses have stopped answering, so that the loss of the daemon would stop the server.
-# That does no harm while commits are synchronous and no standby acknowledges them.
+# That does no harm while commits are synchronous and no standby acknowledges them. On an idle
+# server, a standby that is cut off differs from one that streams only after wal_sender_timeout.
 is_alone() {
 	[ "$((ASKED - VOUCHED))" -gt "$((REHEARSE_EVERY * 3 / 2))" ] && [ "$((NOW - ASKED))" -gt 300 ] || return 1
-	[ "$IS_SIZED" = no ] || { [ "$LAST_LSN" != 0 ] && [ "$((NOW - ADVANCED))" -lt "$((REHEARSE_EVERY / 2))" ]; }
+	[ "$IS_SIZED" = yes ] || return 0
+	[ "$LAST_LSN" != 0 ] || return 1
+	[ "$((NOW - ADVANCED))" -lt "$((REHEARSE_EVERY / 2))" ] || [ "$((ASKED - VOUCHED))" -gt "$((REHEARSE_EVERY * 9 / 2))" ]
 }
 
 # While renewals are missing, one witness is asked in a session that stays open, because an

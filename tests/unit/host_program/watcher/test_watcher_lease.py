@@ -134,3 +134,19 @@ def test_watcher_that_cannot_fork_kills_only_without_a_renewal(tmp_path, renewal
         last_resort
     """
     assert run_in_watcher(ARMED + script) == result
+
+
+@pytest.mark.parametrize(
+    ("silent_s", "acknowledged_lsn", "is_alone"),
+    [(120, 4096, False), (150, 4096, True), (150, 0, False)],
+    ids=["sender may be stale", "standby still streams", "standby is cut off"],
+)
+def test_idle_primary_that_cannot_ask_a_streaming_standby_is_alone(
+    silent_s, acknowledged_lsn, is_alone
+):
+    script = f"""
+        IS_SIZED=yes NOW=100000 ASKED=99000 ADVANCED=1 LAST_LSN={acknowledged_lsn}
+        VOUCHED=$((ASKED - {silent_s * 100}))
+        if is_alone; then echo True; else echo False; fi
+    """
+    assert run_in_watcher(ARMED + script) == str(is_alone)
