@@ -33,7 +33,8 @@ verb_dead_man_arm() {
 	case $FD_nonce in '' | *[!0-9a-z]*) cannot "the request's random ID (nonce) cannot be used as a slot name" ;; esac
 	[ -n "$FD_witnesses" ] || not_done not_armed "the host program is newer than the daemon; run the daemon's failoverd setup"
 	first_length='' patience=300
-	[ "$FD_mode" != sized ] || first_length=$((FD_ttl + RENEWAL_SLACK)) patience=$((FD_ttl * 3 / 5)) ASK_SECONDS=$((FD_ttl / 200)).5
+	[ "$FD_mode" != sized ] || first_length=$((FD_ttl + RENEWAL_SLACK))
+	[ "$FD_mode" != sized ] || [ "$FD_ttl" -le 500 ] || patience=$((FD_ttl * 3 / 5)) ASK_SECONDS=$((FD_ttl / 200)).5
 	may_act
 	scan
 	find_postmaster || not_done not_armed "no postmaster is running"

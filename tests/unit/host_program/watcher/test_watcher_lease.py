@@ -3,6 +3,7 @@
 import pytest
 
 from failoverd.core.facts import dead_man
+from failoverd.host_program.program import shell_text
 from tests.support.watcher_script import run_in_watcher, seconds
 
 WITNESS_GRANT_CS = round(dead_man.WITNESS_GRANT_S * 100)
@@ -150,3 +151,15 @@ def test_idle_primary_that_cannot_ask_a_streaming_standby_is_alone(
         if is_alone; then echo True; else echo False; fi
     """
     assert run_in_watcher(ARMED + script) == str(is_alone)
+
+
+@pytest.mark.parametrize(("ttl_cs", "limits"), [(300, "300 2.5"), (2000, "1200 10.5")])
+def test_sized_arming_is_at_least_as_patient_as_a_full_one(ttl_cs, limits):
+    script = f"""
+        FD_sent=1 FD_ttl={ttl_cs} FD_hold=6000 FD_nonce=this FD_witnesses=pg2 FD_mode=sized
+        need() {{ :; }}
+        is_number() {{ :; }}
+        may_act() {{ echo "$patience $ASK_SECONDS" && exit; }}
+        verb_dead_man_arm
+    """
+    assert run_in_watcher(shell_text("dead_man") + script) == limits
