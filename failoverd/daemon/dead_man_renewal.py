@@ -18,6 +18,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
 from failoverd import clock
+from failoverd.core.facts.backoff import Backoff
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.dead_man import (
     HOLD_LANDS_WITHIN_S,
@@ -61,7 +62,10 @@ RESUME_WITHIN_S = 0.1
 """How soon renewals resume when a failover is abandoned. The lease may be about to expire."""
 
 HOLD_EVERY_S = 5.0
-"""How often a hold is created on the witnesses while the primary is out of reach, or one fails."""
+"""How often a hold is created on the witnesses while the primary is out of reach."""
+
+HOLD_BACKOFF = Backoff(first_s=HOLD_EVERY_S, longest_s=300.0)
+"""When a missing hold is created again. A witness without a free slot logs each refusal."""
 
 NEAR_S = 0.1
 """A short lease needs this round trip to each node, so that the watcher logs in within a second."""
@@ -107,6 +111,7 @@ class DeadManRenewal:
         self._held_at = Instant(math.inf)
         """When the host last acknowledged a renewal, or the witnesses were asked instead."""
         self._hold_tried_at = Instant(-math.inf)
+        self._hold_refusals = 0
         self._round_trips_s: dict[NodeName, float] = {}
         """The quickest poll of each node."""
         self._names: frozenset[str] = frozenset()
@@ -331,7 +336,8 @@ class DeadManRenewal:
             is_needed = is_worth_holding(arming, machine, clock.now(), self._watched.policy)
             return arming.standbys if is_needed else frozenset()
         is_renewed = now - self._sql_acknowledged_at < FRESH_S
-        is_due = is_renewed and now - self._hold_tried_at >= HOLD_EVERY_S
+        delay_s = HOLD_BACKOFF.delay_s(self._hold_refusals)
+        is_due = is_renewed and now - self._hold_tried_at >= delay_s
         if not is_due or sized_grant_s(arming, machine, is_prompt=True) is None:
             return frozenset()
         servers = {name: machine.view.server(name) for name in arming.standbys}
@@ -352,7 +358,11 @@ class DeadManRenewal:
         self.renewals = with_hold_by(self.renewals, witness.name, latest)
         expires = centiseconds(reading.uptime_s + ACT_LIFETIME_S)
         arguments = {"arming": arming.marker, "boot_id": reading.boot_id, "expires": expires}
-        if (await self._ask(witness, "dead_man_hold", arguments)).done:
+        answer = await self._ask(witness, "dead_man_hold", arguments)
+        if answer.exit_status == HostExit.NOT_DONE:
+            self._hold_refusals += 1
+        elif answer.done:
+            self._hold_refusals = 0
             done_at = max(earlier, clock.boottime())
             self.renewals = with_hold_by(self.renewals, witness.name, done_at)
 

@@ -11,15 +11,16 @@ import pytest
 from failoverd import clock
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.dead_man import Phase
+from failoverd.core.facts.sync_guarantee import SyncGuarantee
 from failoverd.core.state.events import DeadManLost
 from failoverd.daemon import dead_man_renewal
 from failoverd.daemon.dead_man_renewal import DeadManRenewal, RenewalResult
 from failoverd.effects.context import Node
 from failoverd.transport.budget import Purpose
 from failoverd.transport.error_outcomes import Failure
-from failoverd.transport.host import Call
+from failoverd.transport.host import Call, HostExit
 from failoverd.transport.postgres import SqlAddress, SqlAnswer
-from tests.support.builders import PG1, gone, look, view
+from tests.support.builders import PG1, PG2, gone, look, view
 from tests.support.lease import LEASE, fencing_cluster, leased_cluster, primary, witness
 from tests.support.scripted_host import HostWithLanes
 from tests.support.smart_shutdown import shutting_down
@@ -92,8 +93,8 @@ class ScriptedSession:
         return SqlAnswer(look(Outcome.OK, virtual_now()), {"name": name, "age": self.age_s})
 
     async def run(self, script, *, timeout_s):
-        verb, epoch, sent = script.split("'")[1].split()
-        assert (verb, epoch) == ("failoverd_renews", "0")
+        verb, epoch, sent, *length = script.split("'")[1].split()
+        assert (verb, epoch) == ("failoverd_renews_for" if length else "failoverd_renews", "0")
         self.renewals.append(int(sent))
         return SqlAnswer(look(Outcome.OK, virtual_now()))
 
@@ -343,3 +344,25 @@ def test_slow_host_is_spared_renewals_over_ssh_while_it_arms(
     renewer.run(leased_cluster(), phase=phase)
     # The first one is sent before the session is open.
     assert (len(renewer.ssh.renewals) > 1) == uses_ssh
+
+
+class FullWitness(ScriptedHost):
+    """A witness's host, whose server has no free replication slot."""
+
+    refusals = 0
+
+    async def call(self, verb, arguments, *, timeout_s):
+        if verb != "dead_man_hold":
+            return await super().call(verb, arguments, timeout_s=timeout_s)
+        self.refusals += 1
+        reply = "begin=nonce\nverdict=not_held\nreason=all slots are in use\nnonce=nonce"
+        return Call(PG2, verb, arguments, "nonce").answer(HostExit.NOT_DONE, reply, 0.0)
+
+
+def test_witness_without_a_free_slot_is_rarely_asked_for_the_hold(renewer):
+    cluster, host, nodes = leased_cluster(), FullWitness(), renewer.watched.nodes
+    nodes[PG2] = replace(nodes[PG1], name=PG2, host=host)
+    promise = SyncGuarantee("pg2", frozenset({"pg2"}), in_force=True)
+    machine = replace(cluster.machine, memory=replace(cluster.machine.memory, promise=promise))
+    renewer.run(SimpleNamespace(machine=machine, policy=cluster.policy), 600, is_sized=True)
+    assert 2 <= host.refusals <= 8
