@@ -212,7 +212,7 @@ class DeadManRenewal:
             grant_s = self._grant_s(node, report)
             if self._note_request(node, clock.boottime(), grant_s):
                 await lease_session.renew(session, arming.epoch, report, RENEW_LIMIT_S, grant_s)
-        if report is None or report.is_stalled(arming.ttl_s) or report.name not in arming.names:
+        if report is None or report.is_stalled(arming) or report.name not in arming.names:
             if has_answered:
                 self._note_unwatched(arming, asked_at)
         elif report.is_renewed:
@@ -358,6 +358,7 @@ class DeadManRenewal:
         self.renewals = with_hold_by(self.renewals, witness.name, latest)
         expires = centiseconds(reading.uptime_s + ACT_LIFETIME_S)
         arguments = {"arming": arming.marker, "boot_id": reading.boot_id, "expires": expires}
+        arguments["count"] = str(self._slots_to_leave(witness.name))
         answer = await self._ask(witness, "dead_man_hold", arguments)
         if answer.exit_status == HostExit.NOT_DONE:
             self._hold_refusals += 1
@@ -365,6 +366,14 @@ class DeadManRenewal:
             self._hold_refusals = 0
             done_at = max(earlier, clock.boottime())
             self.renewals = with_hold_by(self.renewals, witness.name, done_at)
+
+    def _slots_to_leave(self, witness: NodeName) -> int:
+        """Return how many slots the witness needs as a primary, unless the hold is urgent."""
+        machine = self._watched.machine
+        server = machine.view.server(witness)
+        if server is None or clock.boottime() - self._sql_acknowledged_at >= HOLD_EVERY_S:
+            return 0
+        return len({slot.name for slot in machine.memory.slots} - {s.name for s in server.slots})
 
     def _reading(self, node: Node) -> HostClockReading | None:
         if self._clock is None or self._clock[0] is not node:

@@ -55,7 +55,7 @@ select pg_is_in_recovery() and current_setting('primary_slot_name') = $1
        and (select system_identifier::text from pg_control_system()) = $2
        and not exists (select from pg_stat_wal_receiver) as frozen,
        exists (select from pg_replication_slots where slot_name = $3) as marked,
-       exists (select from pg_replication_slots where slot_name = $4) as held
+       exists (select from pg_replication_slots where slot_name = $4 and not active) as held
 """
 
 

@@ -3,7 +3,7 @@
 import re
 from dataclasses import dataclass
 
-from failoverd.core.facts.dead_man import SLOW_TTL_S
+from failoverd.core.facts.dead_man import SLOW_TTL_S, Arming
 
 READ_WATCHER = """
 select application_name as name, extract(epoch from clock_timestamp() - query_start)::float8 as age
@@ -39,9 +39,10 @@ class WatcherReport:
     is_starved: bool = False
     """Whether the watcher runs late, and renewals are slow to reach it. SSH would not help."""
 
-    def is_stalled(self, ttl_s: float) -> bool:
-        """Return whether the report is too old to show that a lease with this TTL is enforced."""
-        return self.age_s > (ttl_s / 2 if ttl_s == SLOW_TTL_S else STALLED_AFTER_S)
+    def is_stalled(self, arming: Arming) -> bool:
+        """Return whether the report is too old to show that this lease is enforced."""
+        is_long = arming.is_sized and arming.ttl_s >= SLOW_TTL_S
+        return self.age_s > (SLOW_TTL_S / 2 if is_long else STALLED_AFTER_S)
 
 
 def parse_report(name: str, age_s: float | None) -> WatcherReport | None:

@@ -92,10 +92,15 @@ def is_too_slow(machine: Machine) -> bool:
 
 
 def wanted_ttl_s(machine: Machine, dead_man: DeadManPolicy) -> float:
-    """Return the configured TTL, or a longer one from an overload until the primary is prompt."""
+    """Return the configured TTL, or a longer one from an overload until the primary is prompt.
+
+    A long lease lasts until no earlier request to arm it can still arrive and replace a short one.
+    """
     arming, report = machine.dead_man, machine.primary_report
-    was_long = arming is not None and arming.ttl_s == SLOW_TTL_S
-    is_slow = report.is_overloaded or (was_long and (report.is_slow or report.server is None))
+    is_slow = report.is_overloaded
+    if arming is not None and arming.ttl_s == SLOW_TTL_S:
+        is_settled = arming.can_prove and report.began_at - arming.since > SLOW_TTL_S
+        is_slow = is_slow or report.is_slow or report.server is None or not is_settled
     is_long = is_slow and can_lengthen_lease(machine)
     return max(dead_man.ttl_s, SLOW_TTL_S) if is_long else dead_man.ttl_s
 

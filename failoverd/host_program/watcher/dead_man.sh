@@ -194,10 +194,14 @@ verb_dead_man_expire() {
 has_surrendered() { read_watcher && [ "$WATCHER_ID $WATCHER_PHASE $WATCHER_RENEWED" = "$FD_arming expired $FD_sent" ]; }
 
 # On a witness of the lease FD_arming: create the hold (vouch.sh). That grants no time, so it needs no
-# epoch. A daemon that relies on the hold's age sets a deadline.
+# epoch. A daemon that relies on the hold's age sets a deadline. FD_count slots must stay free.
 verb_dead_man_hold() {
 	check_arming
 	[ -z "$FD_expires" ] || check_expiry
+	if [ "${FD_count:-0}" != 0 ]; then
+		query not_held "select current_setting('max_replication_slots')::int - count(*) > $FD_count from pg_replication_slots"
+		[ "$output" = t ] || not_done not_held "too few replication slots are free"
+	fi
 	query not_held "select pg_create_physical_replication_slot('$MARKER$FD_arming$HOLD_SUFFIX') from pg_replication_slots
 		where starts_with(slot_name, '$MARKER$FD_arming') having array_agg(slot_name) = '{$MARKER$FD_arming}'"
 	finish 0 held ""

@@ -89,12 +89,13 @@ vouches() {
 
 # grants NAME [ARGUMENT...]: like vouches, but take the hold first, so that the answer may extend the
 # lease. The daemon freezes a witness and then reads the hold, so at least one side notices the other.
+# 55006 (object_in_use) means that another drop waits for the witness's disk. Such a hold does not count.
 grants() {
 	is_armed_phase "$PHASE" || { vouches "$@"; return; }
 	vouches "$@" -c "DROP_REPLICATION_SLOT $MARKER$ID$HOLD_SUFFIX" -c '\echo took :SQLSTATE' || return 1
 	case $reply in
 	*'took 00000'*) emit held "$ID" ;;
-	*'took 42704'*) ;;
+	*'took 42704'* | *'took 55006'*) ;;
 	*) PEER_PROBLEM="$1 cannot drop a replication slot" && return 1 ;;
 	esac
 }

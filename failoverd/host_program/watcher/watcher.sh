@@ -209,7 +209,7 @@ handle_event() {
 	prompted) [ "$first $PHASE" != "$ID armed" ] || VOUCHED=$NOW ;;
 	answered) [ "$first $PHASE" != "$QUESTION armed" ] || note_answer "$second" "$third" "$fourth" ;;
 	withdrew) case $first:$second in "$QUESTION:00000" | "$QUESTION:42704") [ "$WITHDRAWS" != sent ] || WITHDRAWS=dropped ;; esac ;;
-	took) [ "$first" != "$QUESTION" ] || case $second in 00000) HOLD_TAKEN=$first HELD=$NOW ;; 42704) HOLD_TAKEN=$first ;; esac ;;
+	took) [ "$first" != "$QUESTION" ] || case $second in 00000) HOLD_TAKEN=$first HELD=$NOW ;; 42704 | 55006) HOLD_TAKEN=$first ;; esac ;;
 	protected) UNITS_SUM=$first GATE_SCRIPT="$second${third:+ $third}${fourth:+ $fourth}" ;;
 	unprotected)
 		WHY_RELEASE="the start gate or the watcher's unit is not in place"

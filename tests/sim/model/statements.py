@@ -262,7 +262,7 @@ EXPRESSIONS: dict[str, Simulate] = {
         lambda q: q.server.timeline if q.server.stream else 0,
     "exists (select from pg_replication_slots where slot_name = $3)":
         lambda q: q.arguments[2].removeprefix(MARKER_SLOT) in q.server.marker_slots,
-    "exists (select from pg_replication_slots where slot_name = $4)":
+    "exists (select from pg_replication_slots where slot_name = $4 and not active)":
         lambda q: q.arguments[3].removeprefix(MARKER_SLOT) in q.server.marker_slots,
     "extract(epoch from clock_timestamp() + interval '2 s')::float8": lambda q: q.world.now + 2,
     "extract(epoch from clock_timestamp()) < $4::float8": lambda q: q.world.now < q.arguments[3],

@@ -1,15 +1,16 @@
 """A short lease suspends the server at its end, and a witness's grant takes the hold (rule 21)."""
 
 import contextlib
+import subprocess
 from pathlib import Path
 
 import pytest
 
 from failoverd.core.facts.dead_man import SHORT_MARGIN_S
-from failoverd.core.facts.reserved_names import HOLD_SUFFIX
+from failoverd.core.facts.reserved_names import HOLD_SUFFIX, MARKER_SLOT
 from failoverd.demo import postgres
 from tests.cluster.harness.lease import EPOCH, markers, uptime_cs
-from tests.cluster.harness.servers import host_client, wait_until
+from tests.cluster.harness.servers import host_client, short_directory, wait_until
 
 pytestmark = pytest.mark.long
 
@@ -53,6 +54,15 @@ async def arm_short(primary, standby, *peers):
     return name
 
 
+@contextlib.contextmanager
+def running(*command):
+    with subprocess.Popen(command) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
 def set_frozen(standby, slot):
     change = f"alter system set primary_slot_name = '{slot}';"
     postgres.sql(standby, f"{change} select pg_reload_conf();")
@@ -64,6 +74,29 @@ async def test_witness_grants_time_only_after_its_hold_is_gone(primary, standby)
     deadline_cs = renew(primary) + SHORT_CS
     wait_until(lambda: primary.watcher().deadline > deadline_cs, "the witness grants time")
     assert markers(standby) == [name]
+
+
+async def test_witness_grants_time_while_its_hold_is_in_use(primary, standby):
+    """A drop that waits for the witness's disk keeps the slot active, as this receiver does."""
+    name = await arm_short(primary, standby)
+    slot, address = MARKER_SLOT + name + HOLD_SUFFIX, f"-h127.0.0.1 -p{standby.port}".split()
+    receive = [standby.binaries.directory / "pg_receivewal", *address, "-U", postgres.SUPERUSER]
+    is_active = f"select active from pg_replication_slots where slot_name = '{slot}';"
+    with short_directory() as wal, running(*receive, "-S", slot, "-D", wal):
+        wait_until(lambda: renew(primary) and postgres.sql(standby, is_active) == "t", "its use")
+        deadline_cs = renew(primary) + SHORT_CS
+        wait_until(lambda: primary.watcher().deadline > deadline_cs, "the witness grants time")
+
+
+async def test_hold_leaves_room_for_the_slots_of_a_primary(primary, standby):
+    with primary.renewing():
+        name, host = (await primary.arm(standby)).field("arming"), host_client(standby)
+        request = {"arming": name, "system_identifier": (await host.facts()).system_identifier}
+        free = int(postgres.sql(standby, "show max_replication_slots;")) - 1
+        assert not (await host.call("dead_man_hold", count=str(free), **request)).done
+        assert markers(standby) == [name]
+        assert (await host.call("dead_man_hold", count=str(free - 1), **request)).done
+        assert markers(standby) == [name, name + HOLD_SUFFIX]
 
 
 async def test_server_is_suspended_at_the_deadline_and_killed_later(primary, standby):

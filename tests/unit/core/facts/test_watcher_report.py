@@ -1,13 +1,16 @@
 """Parsing what the primary's watcher shows in its application_name."""
 
 import math
+from dataclasses import replace
 
 import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from failoverd.core.facts.dead_man import SLOW_TTL_S, TTL_S
+from failoverd.core.facts.dead_man import SLOW_TTL_S, TTL_S, Arming, Phase
+from failoverd.core.facts.values import Epoch
 from failoverd.core.facts.watcher_report import RELEASED, WatcherReport, parse_report
+from tests.support.builders import PG1
 
 NAMES = st.text("0123456789abcdefghijklmnopqrstuvwxyz", min_size=1, max_size=32)
 UPTIMES = st.integers(0, 10**15 - 1)
@@ -65,4 +68,7 @@ def test_damaged_report_is_rejected_or_safe_to_send_back(at, inserted, deleted, 
 
 def test_report_of_an_overloaded_host_may_be_older():
     report = parse_report("failoverd_watcher a1 500", 2.6)
-    assert (report.is_stalled(TTL_S), report.is_stalled(SLOW_TTL_S)) == (True, False)
+    long = Arming(PG1, frozenset(), SLOW_TTL_S, Epoch(1), Phase.ARMED, 1, is_sized=True)
+    assert not report.is_stalled(long)
+    assert report.is_stalled(replace(long, ttl_s=TTL_S))
+    assert report.is_stalled(replace(long, is_sized=False))

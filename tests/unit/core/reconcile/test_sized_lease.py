@@ -64,6 +64,8 @@ def test_overloaded_primary_keeps_a_longer_lease_until_it_is_prompt():
     machine = after_poll(cluster, machine, is_overloaded=False)
     assert (machine.dead_man.phase, machine.dead_man.ttl_s) == (Phase.ARMED, SLOW_TTL_S)
     machine = after_poll(cluster, machine, is_slow=False)
+    assert machine.dead_man.ttl_s == SLOW_TTL_S, "an earlier request to arm may still arrive"
+    machine = after_poll(cluster, machine, began_at=machine.dead_man.since + SLOW_TTL_S + 1)
     assert (machine.dead_man.phase, machine.dead_man.ttl_s) == (Phase.ASKED, TTL_S)
 
 
