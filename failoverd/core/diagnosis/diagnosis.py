@@ -565,7 +565,7 @@ def early_failure_at(diagnosis: Diagnosis | None, memory: Memory, policy: Policy
     """Return when the primary counts as failed although a probe has yet to time out, or None.
 
     That applies if its host is unreachable and a failover would lose no commit. The fence then
-    probes it until the threshold has certainly passed, which a power-off would not (rule 21s).
+    probes it until the threshold has certainly passed, which a power-off would not.
 
     It also applies if two probes have seen all its processes stopped by a signal. A standby must
     then have heard from the primary after our last successful probe. Otherwise the time of the

@@ -199,7 +199,7 @@ verb_dead_man_hold() {
 	check_arming
 	[ -z "$FD_expires" ] || check_expiry
 	if [ "${FD_count:-0}" != 0 ]; then
-		query not_held "select current_setting('max_replication_slots')::int - count(*) > $FD_count from pg_replication_slots"
+		query not_held "select count(*) + $FD_count < current_setting('max_replication_slots')::int from pg_replication_slots"
 		[ "$output" = t ] || not_done not_held "too few replication slots are free"
 	fi
 	query not_held "select pg_create_physical_replication_slot('$MARKER$FD_arming$HOLD_SUFFIX') from pg_replication_slots

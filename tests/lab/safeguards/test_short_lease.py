@@ -88,7 +88,6 @@ def test_cuts_of_two_seconds_end_no_session(lab, cluster):
         cluster.heal()
         time.sleep(random.uniform(6, 8))
     assert (gaps(local), cluster.promotions()) == (0, [])
-    print(watcher_log(primary), cluster.monitor.failoverd("history").stdout)  # noqa: T201
 
 
 def test_outage_of_the_whole_network_only_pauses_the_primary(lab, cluster):
@@ -148,13 +147,10 @@ def test_saturated_primary_with_a_twentieth_of_a_core_stays_protected(lab, clust
     load = cluster.monitor.spawn(["pgbench", "-n", "-N", "-c16", "-T90", target])
     primary.wait_for_sql(COUNT_PGBENCH, "16")
     primary.limit_cpu(0.05)
-    try:
-        cluster.assert_holds(lambda: is_armed(cluster), 80, "the switch stays armed")
-    finally:
-        print(cluster.monitor.run(["journalctl", "-o", "cat", "-u", "failoverd"]).stdout[-6000:])  # noqa: T201
-        primary.limit_cpu(None)
-        print(watcher_log(primary))  # noqa: T201
-    assert "aborted" not in load.communicate(timeout=60)[1]
+    cluster.assert_holds(lambda: is_armed(cluster), 80, "the switch stays armed")
+    primary.limit_cpu(None)
+    load.communicate(timeout=60)
+    assert load.returncode == 0, "a session of pgbench has ended"
     cluster.power_off(primary)
     cluster.wait_until(cluster.promotions, 60, "the standby is asked to promote")
     cluster.ledger.wait_for_node(standby.name, 60)

@@ -383,7 +383,7 @@ class Beliefs:
         if is_adoption and incident.diagnosis in ("crashed", "stopped"):
             return  # That fence only verifies that the server is down (rule 37).
         known, waits = self.of.setdefault(d.name, ProbeCounts()), d.policy.threshold_s
-        # The fence's own probe takes the place of the last round (rule 21s).
+        # The fence's own probe takes the place of the last round.
         is_early = incident.diagnosis == "unreachable" and m.memory.promise is not None
         if known.silent_rounds < d.policy.failures - is_early and known.stopped_rounds < 2:
             self.fail(f"{d.name} begins after {known.silent_rounds} failed rounds of {primary}")

@@ -1,4 +1,4 @@
-"""The sized lease of a synchronous primary, on the default settings (rules 21p to 21s)."""
+"""The sized lease of a synchronous primary, on the default settings (rule 21)."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
