@@ -60,7 +60,7 @@ def test_printed_configuration_follows_switchovers_and_changes_of_nodes(lab):
 
     output = answer(operator, "setup pg1 pg2", BALANCER, YES)
     assert_plans(output, 16)
-    assert "The keeper acknowledges commits on pg1." in output
+    assert "A failover would lose no commit." in output
     assert not re.search("Checked on|: valid|checked by", output)
     assert output.count("Inspecting") == 2
     assert output.splitlines()[-1] == "main: All is well: pg1 is the primary."

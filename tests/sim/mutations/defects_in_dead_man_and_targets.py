@@ -35,7 +35,7 @@ DEAD_MAN = [
          "What it has ended for nothing is not started again."),
     ),
     *of(
-        ("fires-at-once", "    return Instant(granted_until + EXPIRY_MARGIN_S)", "    return Instant(granted_until - LONGEST_WITNESS_GRANT_S)",
+        ("fires-at-once", "    return Instant(max(granted_until + EXPIRY_MARGIN_S, sized_until))", "    return Instant(granted_until - LONGEST_WITNESS_GRANT_S)",
          "The proof does not wait for the last grant to end."),
         ("renewals-claim-now", "    return int((uptime_s + max(0.0, now - answered_at)) * 100)", "    return int((uptime_s + 60.0 + max(0.0, now - answered_at)) * 100)",
          "A renewal may be a minute late and is done all the same."),

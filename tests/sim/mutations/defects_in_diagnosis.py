@@ -75,7 +75,7 @@ DIAGNOSIS = of(
     ),
     (
         "stopped-in-one-look",
-        "    if doubt.began_at <= doubt.stopped_at:\n        return None\n",
+        " or doubt.began_at <= doubt.stopped_at",
         "",
         "One look at stopped processes is enough.",
     ),

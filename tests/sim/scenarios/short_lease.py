@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
+from failoverd.core.policy import DeadManPolicy
 from tests.sim.faults.catalog import Fault
 from tests.sim.model.plan import NAMES, Plan, default_policy
 
@@ -36,6 +37,8 @@ def _losses(plan: Planned, every: int) -> Scenarios:
                 replace(fault, at=at), nodes=nodes, seed=n, failovers=1, by=at + 4.5
             )  # fmt: skip
     yield "the previous watcher", plan(ISOLATED, has_old_watchers=True, failovers=1)
+    long_ttl = replace(default_policy(NAMES[:2]), dead_man=DeadManPolicy(12.0))
+    yield "a long TTL", plan(replace(ISOLATED, lasts=30.0), policy=long_ttl, failovers=1)
     restart = Fault(AT - 4.0, "daemon dies", FIRST, 3.0, 1)
     yield "isolated after a restart of the daemon", plan(restart, ISOLATED, failovers=1)
 
@@ -59,6 +62,9 @@ def _late_witnesses(plan: Planned, every: int) -> Scenarios:
         # The hold is created again while the watcher goes on asking in its session.
         short, lost = replace(NO_DAEMON, lasts=4.0), replace(NO_DAEMON, at=AT + 5.5 + n * 0.1)
         yield f"the hold is new {n}", plan(short, lost, replace(NO_PEERS, at=AT + 7.0), seed=n)
+        # The daemon creates the hold every 5 s, and the watcher takes it only every 2.5 s.
+        late = replace(NO_PEERS, at=AT + 7.0 + n * 0.45)
+        yield f"the hold is new in a long cut {n}", plan(NO_DAEMON, late, seed=n, failovers=1)
         # The peers let the paused server continue just before their freeze.
         slow = Fault(AT, "slow host actions", STANDBY, 20.0, n % 2)
         healed = replace(NO_PEERS, lasts=3.0 + n * 0.15)
@@ -69,6 +75,11 @@ def _staying_armed(plan: Planned, every: int) -> Scenarios:
     cut, lost = replace(NO_PEERS, lasts=100.0), replace(LOST, at=AT + 80.0)
     yield "lost after a long cut from the standby", plan(
         cut, lost, trouble_ends=120.0, failovers=1, by=lost.at + 6.5
+    )  # fmt: skip
+    overload = Fault(AT, "slow host", FIRST, 24.0, 1)
+    yield "an overloaded host is isolated", plan(
+        overload, replace(ISOLATED, at=AT + 22.0, lasts=35.0), has_real_probes=True,
+        trouble_ends=80.0,
     )  # fmt: skip
     for n in range(0, 4, every):
         flaps = [replace(ISOLATED, at=AT + n / 4 + 8.0 * k, lasts=6.0) for k in range(4)]
