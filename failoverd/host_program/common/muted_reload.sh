@@ -13,13 +13,13 @@ DROP_MUTING="/^$MUTE /,/^$UNMUTE /{/^($MUTE|restore_command|primary_conninfo|$UN
 find_secret_changes() {
 	printf '%s\n' "with entry as (select distinct on (lower(name)) lower(name) as name, setting from pg_file_settings
 		where applied order by lower(name), seqno desc)
-	select count(*) > 0 as has_secrets, coalesce(string_agg(name || ' = ''' ||
+	select count(*) > 0 as must_mute, coalesce(string_agg(name || ' = ''' ||
 			replace(replace(replace(setting, chr(92), chr(92) || chr(92)), chr(10), chr(92) || 'n'), '''', '''''') || '''' || chr(10), ''), '')
 		|| '$UNMUTE = ' || quote_literal(coalesce((select setting from entry where name = 'log_min_messages'), 'warning')) as muted
 	from entry where case when name = 'restore_command' or name = 'primary_conninfo' and setting ~ 'password|://[^/@]*:[^/@]*@'
 		then setting <> current_setting(name) and exists (select from pg_settings s
 			where s.name = entry.name and context = 'sighup' and source <> 'command line') end \\gset" \
-		'\if :has_secrets' '\echo muted=:muted' '\quit' '\endif'
+		'\if :must_mute' '\echo muted=:muted' '\quit' '\endif'
 }
 
 # print_reload COMMAND...: print a script that reloads, unless that would log a secret, and then runs the
