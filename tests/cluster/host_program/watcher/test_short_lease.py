@@ -36,14 +36,16 @@ def renew(primary):
     return sent_cs
 
 
-async def arm_short(primary, standby, *peers):
+async def arm_short(primary, standby, *, is_frozen=False):
     """Arm the switch, create the hold, and renew until the deadline stems from a short grant."""
     with primary.renewing():
-        answer = await primary.arm(standby, *peers, mode="sized", ttl="500")
+        answer = await primary.arm(standby, mode="sized", ttl="500")
         assert answer.field("sized") == "yes"
         name, host = answer.field("arming"), host_client(standby)
         identity = {"system_identifier": (await host.facts()).system_identifier}
         assert (await host.call("dead_man_hold", arming=name, **identity)).done
+        if is_frozen:
+            set_frozen(standby, "failoverd_frozen_8")
 
     def is_short():
         renew(primary)
@@ -100,9 +102,8 @@ async def test_hold_leaves_room_for_the_slots_of_a_primary(primary, standby):
 
 
 async def test_server_is_suspended_at_the_deadline_and_killed_later(primary, standby):
-    await arm_short(primary, standby)
+    await arm_short(primary, standby, is_frozen=True)
     pid = postgres.postmaster_pid(primary.server)
-    set_frozen(standby, "failoverd_frozen_8")
     deadline_cs = renew(primary) + SHORT_CS
     wait_until(lambda: state_of(pid) == "T", "the server is suspended")
     assert primary.watcher().deadline < deadline_cs + SHORT_MARGIN_S * 100
@@ -111,9 +112,8 @@ async def test_server_is_suspended_at_the_deadline_and_killed_later(primary, sta
 
 @pytest.mark.parametrize("voucher", ["daemon", "peers"])
 async def test_late_answer_costs_only_a_pause(primary, standby, voucher):
-    name = await arm_short(primary, standby)
+    name = await arm_short(primary, standby, is_frozen=True)
     pid = postgres.postmaster_pid(primary.server)
-    set_frozen(standby, "failoverd_frozen_8")
     wait_until(lambda: state_of(pid) == "T", "the server is suspended")
     if voucher == "peers":
         set_frozen(standby, "")
