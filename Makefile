@@ -60,7 +60,7 @@ ci: .venv/ready ## before merging: everything that CI runs (root)
 	$(MAKE) lint
 	$(BIN)/python -m compileall -q failoverd # lab hosts cannot cache bytecode
 	$(BIN)/pytest $(AT_ONCE_IN_CI) $(AGAIN) -m '$(WITHOUT_ROOT)' tests
-	$(MAKE) sim SECONDS_AT_MOST=100 # `make qualify` runs all of it
+	$(MAKE) sim SECONDS_AT_MOST=60 # `make qualify` runs all of it
 	$(MAKE) lab AT_ONCE_IN_LAB="$(AT_ONCE_IN_LAB) $(AGAIN)"
 	$(MAKE) bench-once
 

@@ -142,6 +142,7 @@ def running():
         yield Running(pair, daemon, config)
 
 
+@pytest.mark.campaign
 @pytest.mark.timeout(240)
 def test_reload_adds_changes_and_removes_clusters_without_disturbing_the_others(running):
     reload_beside_healthy_cluster(running)

@@ -78,6 +78,7 @@ async def test_witness_grants_time_only_after_its_hold_is_gone(primary, standby)
     assert markers(standby) == [name]
 
 
+@pytest.mark.campaign
 async def test_witness_grants_time_while_its_hold_is_in_use(primary, standby):
     """A drop that waits for the witness's disk keeps the slot active, as this receiver does."""
     name = await arm_short(primary, standby)
@@ -90,6 +91,7 @@ async def test_witness_grants_time_while_its_hold_is_in_use(primary, standby):
         wait_until(lambda: primary.watcher().deadline > deadline_cs, "the witness grants time")
 
 
+@pytest.mark.campaign
 async def test_hold_leaves_room_for_the_slots_of_a_primary(primary, standby):
     with primary.renewing():
         name, host = (await primary.arm(standby)).field("arming"), host_client(standby)
@@ -110,6 +112,7 @@ async def test_server_is_suspended_at_the_deadline_and_killed_later(primary, sta
     primary.wait_until_down()
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("voucher", ["daemon", "peers"])
 async def test_late_answer_costs_only_a_pause(primary, standby, voucher):
     name = await arm_short(primary, standby, is_frozen=True)
