@@ -11,6 +11,7 @@ from dataclasses import replace
 from failoverd.core.diagnosis.consumer_slots import FOR_REJOIN, consumer_slots, slots_to_inherit
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.reserved_names import SLOT_NAME, slot_name
+from failoverd.core.facts.secret_settings import RELOAD_UNLESS_SECRET
 from failoverd.core.facts.unreplicated import (
     UNLOGGED,
     UNREAD,
@@ -363,6 +364,7 @@ async def _checkpoint(attempt: Attempt) -> str:
 
 
 SETTING = "synchronous_standby_names"
+RELOAD = "select pg_reload_conf() as is_reloaded"
 
 
 async def set_synchronous(effect: SetSynchronous, context: EffectContext) -> SynchronousSet:
@@ -404,12 +406,23 @@ async def alter_system(names: str, attempt: Attempt, session: SqlSession) -> str
     statement = f"alter system set {SETTING} = {sql_literal(names)}"
     by_role = await session.row(statement, timeout_s=context.poll_timeout_s)
     runs.add_sql(node.name, statement, by_role.look, "done")
-    if by_role.ok:
-        reload = await session.row("select pg_reload_conf()", timeout_s=context.poll_timeout_s)
-        runs.add_sql(node.name, "select pg_reload_conf()", reload.look, "done")
-        if reload.ok:
-            return None
-    return await _set_on_host(names, attempt)
+    if not by_role.ok:
+        return await _set_on_host(names, attempt)
+    if await _reload(RELOAD_UNLESS_SECRET, attempt, session):
+        return None
+    # Only the host can keep a secret out of the log. If it fails too, commits must not wait.
+    failed = await _set_on_host(names, attempt)
+    if failed and context.may_act() and await _reload(RELOAD, attempt, session):
+        return None
+    return failed
+
+
+async def _reload(statement: str, attempt: Attempt, session: SqlSession) -> bool:
+    answer = await session.row(statement, timeout_s=attempt.context.poll_timeout_s)
+    is_reloaded = answer.ok and bool(answer.row["is_reloaded"])
+    outcome = "done" if is_reloaded else "skipped, because it would log a secret"
+    attempt.runs.add_sql(attempt.node.name, "select pg_reload_conf()", answer.look, outcome)
+    return is_reloaded
 
 
 async def _set_on_host(names: str, attempt: Attempt) -> str | None:

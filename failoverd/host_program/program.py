@@ -28,6 +28,7 @@ from failoverd.core.facts.dead_man import (
     TAKE_HOLD_EVERY_S,
     WITNESS_GRANT_S,
 )
+from failoverd.core.facts.secret_settings import SECRET_CHANGES
 from failoverd.host_program.status_query import LOCK_WAIT, WHOLE_STATUS
 
 _FIRST = (
@@ -61,6 +62,7 @@ _PLACEHOLDERS = {
     "@STATUS@": WHOLE_STATUS,
     "@LOCK_WAIT@": LOCK_WAIT,
     "@CORRECTED_COMMAND@": CORRECTED_COMMAND,
+    "@SECRET_CHANGES@": SECRET_CHANGES,
     # These look like variables, so that shellcheck can parse them in arithmetic.
     "__ANSWER_WITHIN_S__": f"{ANSWER_WITHIN_S:g}",
     "__ASK_EVERY_CS__": f"{ASK_EVERY_S * 100:.0f}",
@@ -134,7 +136,7 @@ def source_for(verb: str) -> str:
 
 def utilities_for(script: str) -> str:
     """Return the functions of utilities.sh that a script outside the host program needs."""
-    text = _COMMENT.sub("", _file_texts()["utilities"])
+    text = _COMMENT.sub("", shell_text("utilities"))
     functions = {function[1]: function[0] for function in _FUNCTION.finditer(text)}
     words_in = {name: frozenset(_WORD.findall(body)) for name, body in functions.items()}
     needed = _reachable(set(_WORD.findall(_COMMENT.sub("", script))), words_in)

@@ -37,7 +37,9 @@ PRIVILEGES: Mapping[str, tuple[int, str, tuple[str, ...]]] = {
     "pg_checkpoint": (15, "to run a checkpoint before a rewind", ("pg_checkpoint",)),
     MANAGED: (15, "to manage synchronous replication",
               (f"ALTER SYSTEM ON PARAMETER {MANAGED}",
-               "EXECUTE ON FUNCTION pg_catalog.pg_reload_conf()")),
+               "EXECUTE ON FUNCTION pg_catalog.pg_reload_conf()",
+               "EXECUTE ON FUNCTION pg_catalog.pg_show_all_file_settings()",
+               "SELECT ON pg_catalog.pg_file_settings")),
 }  # fmt: skip
 """The privileges that the monitoring role needs, by name.
 

@@ -8,20 +8,6 @@ MUTE=LOG_min_messages UNMUTE=log_MIN_messages MUTED_SETTINGS=''
 # Every write of the file removes those lines with this sed script.
 DROP_MUTING="/^$MUTE /,/^$UNMUTE /{/^($MUTE|restore_command|primary_conninfo|$UNMUTE) /d;}"
 
-# Print a psql script. If a reload would change a value that may hold a secret, it returns the lines that
-# must follow MUTE, and quits. They must not be part of a statement, which the server may log.
-find_secret_changes() {
-	printf '%s\n' "with entry as (select distinct on (lower(name)) lower(name) as name, setting from pg_file_settings
-		where applied order by lower(name), seqno desc)
-	select count(*) > 0 as must_mute, coalesce(string_agg(name || ' = ''' ||
-			replace(replace(replace(setting, chr(92), chr(92) || chr(92)), chr(10), chr(92) || 'n'), '''', '''''') || '''' || chr(10), ''), '')
-		|| '$UNMUTE = ' || quote_literal(coalesce((select setting from entry where name = 'log_min_messages'), 'warning')) as muted
-	from entry where case when name = 'restore_command' or name = 'primary_conninfo' and setting ~ 'password|://[^/@]*:[^/@]*@'
-		then setting <> current_setting(name) and exists (select from pg_settings s
-			where s.name = entry.name and context = 'sighup' and source <> 'command line') end \\gset" \
-		'\if :must_mute' '\echo muted=:muted' '\quit' '\endif'
-}
-
 # print_reload COMMAND...: print a script that reloads, unless that would log a secret, and then runs the
 # SQL that COMMAND prints. Put its output into query_output, and call reload_muted.
 print_reload() { find_secret_changes && printf '%s\n' "$RELOAD" && "$@"; }
@@ -37,6 +23,16 @@ reload_muted() {
 	ended=$?
 	# The second reload changes no value, but lets pg_settings show where each one comes from.
 	{ wait_for 300 0.02 has_loaded_secrets && unmute_log && echo 'select pg_reload_conf()' | sql 3; } >/dev/null || :
+}
+
+# reload_unlocked SECONDS: reload without the lock of failoverd's actions, which `reload` needs in order
+# to substitute a faulty file.
+reload_unlocked() {
+	query_output=$(print_reload true | sql "$1")
+	ended=$?
+	reload_muted true
+	printf '%s' "$query_output"
+	return "$ended"
 }
 
 # A new session has the postmaster's settings.

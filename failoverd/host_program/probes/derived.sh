@@ -127,7 +127,7 @@ verb_refresh_limit() {
 		output=$(reload true)
 	else
 		exec 9<&-
-		output=$(printf '%s\n' "$RELOAD" | sql 2)
+		output=$(reload_unlocked 2)
 	fi || not_done not_refreshed "$(complaint "$output")"
 	if [ "$HIDES_OPERATORS_LIMIT" = t ]; then
 		rm -f "$DATA/$LIMIT_RECORD" "$DATA/$LIMIT_RECORD.new"

@@ -129,6 +129,6 @@ verb_reconnect() {
 	scan
 	read_guard
 	{ [ "$GUARD" = foreign ] && find_postmaster; } || not_done not_told "no standby is running"
-	kill_one HUP "$POSTMASTER"
+	output=$(reload_unlocked 2) || not_done not_told "$(complaint "$output")"
 	finish 0 told ""
 }

@@ -70,6 +70,6 @@ verb_timelines() {
 		later_timeline=$((later_timeline - 1))
 	done
 	# A reload wakes the server, which then looks for new timelines and WAL. A promotion would not.
-	[ -z "$FD_history" ] || query not_written 'select pg_reload_conf(), pg_wal_replay_resume()'
+	[ -z "$FD_history" ] || output=$(reload echo 'select pg_wal_replay_resume()') || not_done not_written "$(complaint "$output")"
 	finish 0 written ""
 }

@@ -156,9 +156,12 @@ verb_try_settings() {
 # Hold the lock of failoverd's actions only while writing, so that a failover never waits for `set`.
 write_locked() { (exec 9<"$DATA" && lock_within "$1" 9 && write_settings "$2"); }
 
+# A server that accepts no session must reload too.
+reload_postmaster() { reload_unlocked 10 >/dev/null || kill_one HUP "$POSTMASTER"; }
+
 reload_if_running() {
 	scan
-	! find_postmaster || kill_one HUP "$POSTMASTER"
+	! find_postmaster || reload_postmaster
 }
 
 # Reload a running server, and exit unless a new session shows that it has accepted the change.
@@ -167,7 +170,7 @@ reload_and_verify() {
 	find_postmaster || return 0
 	written_at=$(echo 'select extract(epoch from now())' | sql)
 	was_reached=$?
-	kill_one HUP "$POSTMASTER"
+	reload_postmaster
 	[ "$was_reached" = 0 ] || not_done unverified "$(complaint "$written_at")"
 	for pause_s in 0 0.1 0.2 0.7 1 1 2; do
 		sleep "$pause_s"

@@ -24,7 +24,7 @@ put() {
 	printf '%s' "${1%.}" | replace_file "$file"
 	[ -n "$is_up" ] || return 0
 	if wrong=$(mistakes) && [ -z "$wrong" ]; then
-		sql -c 'select pg_reload_conf()' >/dev/null
+		reload_server
 	else
 		printf '%s' "${previous%.}" | replace_file "$file"
 		echo "$file was left unchanged, because the new version has an error: ${wrong:-it could not be checked}" >&2

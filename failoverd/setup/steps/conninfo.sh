@@ -56,7 +56,7 @@ change_setting() {
 	}
 	receiver=$(sql -c "select pid from pg_stat_wal_receiver where status = 'streaming'")
 	write_setting "$setting"
-	sql -c 'select pg_reload_conf()' >/dev/null
+	reload_server
 	await_reload "$query"
 	# A standby that delays or pauses its replay keeps its connection for now.
 	for pause in ${receiver:+0.1 0.2 0.7 1 1}; do

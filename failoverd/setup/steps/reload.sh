@@ -6,4 +6,4 @@ is_done() {
 			from unnest(string_to_array('$changed', chr(10))) t")" = t ]
 }
 
-act() { sql -c 'select pg_reload_conf()' >/dev/null; }
+act() { reload_server; }

@@ -37,6 +37,16 @@ print_trigger_option() {
 	printf '%s' '-c event_triggers=off'
 }
 
+# Reload, and keep a pending secret out of the log in the way that the host program's muted_reload.sh explains.
+reload_server() {
+	changes=$({ find_secret_changes && printf '%s\n' 'select pg_reload_conf() \gset'; } | sql) || return
+	[ -n "$changes" ] || return 0
+	drop_muting='/^LOG_min_messages /,/^log_MIN_messages /{/^LOG_min_messages /d;/^log_MIN_messages /d;/^restore_command /d;/^primary_conninfo /d;}'
+	edit_file "$data_dir/postgresql.auto.conf" "$drop_muting" "$(printf '%s\n' "LOG_min_messages = 'panic'" "${changes#muted=}")" &&
+		sql -c 'select pg_reload_conf()' >/dev/null && await_reload "$(find_secret_changes && echo 'select true')" &&
+		edit_file "$data_dir/postgresql.auto.conf" "$drop_muting" && sql -c 'select pg_reload_conf()' >/dev/null
+}
+
 # await_reload QUERY: wait until the query is true. A reload is asynchronous, and reports no error.
 await_reload() {
 	for pause in 0 0.1 0.2 0.7 1 1 2 5; do

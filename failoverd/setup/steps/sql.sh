@@ -7,11 +7,17 @@ is_done() {
 
 act() {
 	[ -z "${passfile-}" ] || printf '%s\n' "$secret" | write_as as_owner replace_file "$passfile" 600
-	printf '%s\n' "$statements" | run_sql
+	run_statements "$statements"
 	case $statements in *'alter system set'*) await_reload "$query" ;; esac
 }
 
-take_back() { printf '%s\n' "$opposite" | run_sql; }
+take_back() { run_statements "$opposite"; }
+
+# The statements can also be pasted into psql, so they may end with a plain reload.
+run_statements() {
+	printf '%s\n' "${1%'select pg_reload_conf()'*}" | run_sql
+	case $1 in *'select pg_reload_conf()'*) reload_server ;; esac
+}
 
 # Succeed if the query $gone shows that nothing is left to undo. A server that is not running cannot
 # be asked, but a setting can be removed from its file, as the line $auto_conf_line.

@@ -266,7 +266,8 @@ def synchronous_privileges(primary: Member, user: str) -> Iterator[Step]:
         yield sql_step(
             primary, f"let {user} set {MANAGED} and reload the configuration",
             f"select has_parameter_privilege({name}, '{MANAGED}', 'alter system')"
-            f" and has_function_privilege({name}, 'pg_catalog.pg_reload_conf()', 'execute')",
+            f" and has_function_privilege({name}, 'pg_catalog.pg_reload_conf()', 'execute')"
+            f" and has_table_privilege({name}, 'pg_catalog.pg_file_settings', 'select')",
             "\n".join(grant_statements(MANAGED, user)), session_options=UNWAITED,
         ).routine(f"the role {user}")  # fmt: skip
 

@@ -8,7 +8,7 @@ take_back() {
 	[ "$others" != 0 ] || mask=
 	edit_file "$path" '/^[[:space:]]*synchronous_standby_names[[:space:]=]/d' "$mask"
 	if [ -n "$is_up" ]; then
-		sql -c 'select pg_reload_conf()' >/dev/null
+		reload_server
 		await_reload "select current_setting('synchronous_standby_names') = ''"
 	else
 		# A server that has no free connection slot still reloads.

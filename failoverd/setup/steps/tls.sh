@@ -32,11 +32,11 @@ act() {
 	! is_done || return 0
 	has_certificate || install_certificate
 	write_setting "ssl = 'on'"
-	sql -c 'select pg_reload_conf()' >/dev/null
+	reload_server
 	! { await_reload "select current_setting('ssl') = 'on'" && accepts_tls; } || return 0
 	# A server that cannot load its TLS files would not start again.
 	edit_file "$data_dir/postgresql.auto.conf" "/^ssl = 'on'\$/d"
-	sql -c 'select pg_reload_conf()' >/dev/null
+	reload_server
 	echo "PostgreSQL does not accept TLS connections, so ssl stays off. Its log says why" >&2
 	exit 1
 }

@@ -2,9 +2,18 @@
 
 import pytest
 
+from failoverd.config.grants import grants
+from failoverd.core.facts.values import Epoch, NodeName
+from failoverd.core.state.effects import SetSynchronous
+from failoverd.core.state.results import SynchronousSet
 from failoverd.demo import postgres
+from failoverd.effects.perform import perform
+from failoverd.setup.hosts.findings import Found, Member, Server
+from failoverd.setup.hosts.shell import Shell
+from failoverd.setup.steps.steps import RELOAD, sql_step
 from failoverd.text import sql_literal
 from tests.cluster.harness import servers
+from tests.cluster.harness.effect_context import effect_context
 
 pytestmark = pytest.mark.long
 
@@ -114,3 +123,47 @@ async def test_status_quotes_a_failed_recovery_end_command_without_its_text(stan
     servers.wait_until(lambda: not (standby.data_dir / "postmaster.pid").exists(), "it stops")
     answer = await servers.host_client(standby).call("status", server_log=str(standby.log))
     assert answer.field("last_error") == "FATAL: recovery_end_command: command not found"
+
+
+async def reload_to_reconnect(primary, standby):
+    assert (await servers.host_client(standby).act("reconnect")).done
+
+
+async def reload_for_timelines(primary, standby):
+    assert (await servers.host_client(standby).act("timelines", timeline="2", history="1:1/0")).done
+
+
+async def reload_by_the_daemons_role(primary, standby):
+    postgres.sql(primary, grants(primary.binaries.major, "reloader", managed=True))
+    may_read = "select count(*) from pg_class where relacl::text like '%reloader=r%';"
+    servers.wait_until(lambda: postgres.sql(standby, may_read) == "1", "the standby has the role")
+    context = effect_context(primary, standby, role="reloader")
+    result = await perform(SetSynchronous(NodeName(standby.name), "pg9", Epoch(7)), context)
+    assert isinstance(result, SynchronousSet), result
+    assert show(standby, "synchronous_standby_names") == "pg9"
+
+
+async def reload_in_a_step_of_setup(primary, standby):
+    server = Server(
+        str(standby.data_dir), str(standby.binaries.directory), standby.port,
+        str(standby.socket_dir), standby.data_dir.owner(), superuser="postgres",
+    )  # fmt: skip
+    member = Member("pg2", Found(Shell(""), "pg2", (server,)), server)
+    is_done = "select current_setting('work_mem') = '7MB'"
+    step = sql_step(member, "", is_done, f"alter system set work_mem = '7MB';\n{RELOAD}")
+    result = Shell("").run(step.act)
+    assert result.status == 0, result
+
+
+@pytest.mark.parametrize(
+    "reload",
+    [reload_to_reconnect, reload_for_timelines, reload_by_the_daemons_role,
+     reload_in_a_step_of_setup],
+)  # fmt: skip
+async def test_secret_that_an_operator_has_not_reloaded_is_not_logged(primary, standby, reload):
+    if reload is reload_for_timelines:
+        assert (await servers.host_client(standby).act("freeze")).done
+    inherit(standby, as_line("restore_command", COMMAND))
+    await reload(primary, standby)
+    assert show(standby, "restore_command") == COMMAND
+    assert_log_is_clean_and_on(standby)

@@ -211,9 +211,10 @@ def _alter_system(q: Query) -> None:
     q.server.unloaded_sync = q.literal
 
 
-def _reload(q: Query) -> None:
+def _reload(q: Query) -> Row:
     if q.server.unloaded_sync is not None:
         set_synchronous(q.world, q.server, q.server.unloaded_sync)
+    return {"is_reloaded": True}
 
 
 def _watcher_session(q: Query) -> Row | None:
@@ -268,7 +269,6 @@ EXPRESSIONS: dict[str, Simulate] = {
     "extract(epoch from clock_timestamp()) < $4::float8": lambda q: q.world.now < q.arguments[3],
     "extract(epoch from clock_timestamp()) >= $4::float8": lambda q: q.world.now >= q.arguments[3],
     "pg_promote(false)": _promote,
-    "pg_reload_conf()": _reload,
     "set_config('application_name', $1, false)": lambda q: _name_session(q, q.arguments[0]),
 }  # fmt: skip
 
@@ -291,6 +291,8 @@ STATEMENTS: dict[str, Simulate] = {
         "limit_bytes": -1,
     },
     prepare_primary.CHECKPOINT: _privileged(lambda q: None),
+    prepare_primary.RELOAD: _reload,
+    prepare_primary.RELOAD_UNLESS_SECRET: _reload,
     repoint.POSITION: _stalled_position,
     repoint.RETAINED: lambda q: {"retained": lsn(q.server.oldest).bytes <= q.arguments[0]},
     rejoin.SENDS: _sender,

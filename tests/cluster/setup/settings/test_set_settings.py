@@ -134,6 +134,13 @@ def test_values_are_text_and_survive_alter_system(site):
     assert "s3cr3t" not in output + site.daemon.log.read_text()
 
 
+def test_server_does_not_log_a_new_restore_command(site):
+    site.set("--secret", "restore_command", stdin="KEY=hunter2 false\n")
+    site.wait_for_value("restore_command", "KEY=hunter2 false")
+    site.set("--reset", "restore_command")
+    assert not [server for server in site.pair.servers if "hunter2" in server.log.read_text()]
+
+
 def in_campaign(*values):
     return pytest.param(*values, marks=pytest.mark.campaign)
 
