@@ -26,10 +26,18 @@ from failoverd.core.facts.values import (
 from failoverd.text import visible
 from failoverd.transport.host import HostAnswer
 
+OLDEST_PROTOCOL = 0
+"""The protocol of the previous release's host program, which runs until `setup` replaces it."""
+
 
 def is_outdated(answer: HostAnswer) -> bool:
-    """Return whether a status lacks the newest field that the previous release always reports."""
-    return "boot_id" in answer.fields and "epoch_owned" not in answer.fields
+    """Return whether a status comes from a host program that is too old to use."""
+    if "boot_id" not in answer.fields:
+        return False
+    number = answer.field("protocol")
+    # Protocol 0 reports no number, so only its newest field tells it from an older program.
+    protocol = int(number) if number.isdecimal() else 0 if "epoch_owned" in answer.fields else -1
+    return protocol < OLDEST_PROTOCOL
 
 
 def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:

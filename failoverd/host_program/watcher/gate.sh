@@ -76,7 +76,7 @@ withdraw_handover() {
 # Succeed if this server's start path goes through the gate. Otherwise GATE_PROBLEM is the reason.
 is_gate_attached() {
 	GATE_PROBLEM="the start gate is not installed"
-	[ "$GATE_STATE" != none ] || return 1
+	[ -e "$GATE/knows_lease" ] || return 1 # An older gate ignores the watcher.
 	find_unit
 	GATE_PROBLEM="the running server was started in a way that bypasses the start gate"
 	if [ -z "$FD_start_command" ] && [ -n "$UNIT" ]; then

@@ -48,7 +48,8 @@ def test_outdated_host_program_loses_nothing_and_is_updated_beside_a_lost_host(l
     cluster = InstalledCluster.build(lab, defaults=True)
     cluster.wait_until_protected()
     pg1, pg2 = cluster.servers
-    pg2.run(["sed", "-i", "s/say epoch_owned/say other/g", "/usr/local/libexec/failoverd-host"])
+    as_old_release = "s/say epoch_owned/say other/g; s/say protocol /say other /"
+    pg2.run(["sed", "-i", as_old_release, "/usr/local/libexec/failoverd-host"])
     cluster.wait_until(
         lambda: "failoverd setup" in [step["command"] for step in cluster.status()["repair_steps"]],
         60, "status names the update",

@@ -22,7 +22,7 @@ from failoverd.host_program.program import (
     verbs,
 )
 from failoverd.transport.host import OUTPUT_LIMIT, Call
-from failoverd.transport.host_facts import host_facts
+from failoverd.transport.host_facts import host_facts, is_outdated
 
 FOLDER = Path(program_module.__file__).parent
 NONCE = "0123456789abcdef"
@@ -350,3 +350,10 @@ def test_moved_copy_gets_the_selinux_label_of_its_volume(label, command):
     tools = "".join(f'{name}() {{ echo {name} "$@"; }}\n' for name in ("chcon", "restorecon"))
     script = f"{tools}stat() {{ echo u:r:{label}:s0; }}\nVOLUME_PATH=/data relabel_volume"
     assert run_within_the_program(script) == [command]
+
+
+@pytest.mark.parametrize(
+    ("field", "is_refused"), [("protocol=1", False), ("epoch_owned=no", False), ("", True)]
+)
+def test_status_without_a_protocol_is_accepted_only_from_the_previous_release(field, is_refused):
+    assert is_outdated(answered(STATUS.replace("epoch_owned=yes", field))) is is_refused

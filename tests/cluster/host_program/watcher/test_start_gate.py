@@ -121,6 +121,9 @@ async def test_restart_releases_a_waiting_start_and_verifies_the_start_path(prim
     assert not (await host.facts()).start_requested
     assert (await host.call("gate_status")).field("attached") == "yes"
     assert is_held(gate)
+    (marker,) = (primary.directory / "host-state").rglob("knows_lease")
+    marker.unlink()  # The gate of a release without a watcher does not leave this file.
+    assert (await host.call("gate_status")).field("attached") == "no"
 
 
 async def test_fence_ends_a_waiting_start(primary):
