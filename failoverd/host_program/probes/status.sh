@@ -15,7 +15,7 @@ facts() {
 	case $CONTROL_STATE in *recovery*) read_progress ;; esac
 	user=$OWNER_NAME
 	{ [ "$ME" = "$OWNER" ] && [ "$user" != UNKNOWN ]; } || user=$(id -un)
-	say protocol 1 boot_id "$BOOT_ID" uptime "$UPTIME" user "$user" directory_identity "$DIRECTORY_IDENTITY" \
+	say protocol "1" boot_id "$BOOT_ID" uptime "$UPTIME" user "$user" directory_identity "$DIRECTORY_IDENTITY" \
 		system_identifier "$SYSTEM_IDENTIFIER" control_state "$CONTROL_STATE" control_timeline "$CONTROL_TIMELINE" \
 		checkpoint_lsn "$CHECKPOINT_LSN" postmaster_pid "$PID_FILE_PID" postmaster_started "$SERVER_STARTED" \
 		postmaster_status "$PID_FILE_STATUS" listener "$listener" guard "$GUARD" guard_epoch "$GUARD_EPOCH" \
