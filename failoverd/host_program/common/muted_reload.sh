@@ -25,14 +25,16 @@ reload_muted() {
 	{ wait_for 300 0.02 has_loaded_secrets && unmute_log && echo 'select pg_reload_conf()' | sql 3; } >/dev/null || :
 }
 
-# reload_unlocked SECONDS: reload without the lock of failoverd's actions, which `reload` needs in order
-# to substitute a faulty file.
+# reload_unlocked SECONDS: reload for a caller that does not hold the lock of failoverd's actions. Muting
+# takes that lock, because two writers of postgresql.auto.conf would destroy each other's settings.
 reload_unlocked() {
 	query_output=$(print_reload true | sql "$1")
 	ended=$?
-	reload_muted true
-	printf '%s' "$query_output"
-	return "$ended"
+	case $query_output in muted=*) ;; *) printf '%s' "$query_output" && return "$ended" ;; esac
+	(
+		{ exec 9<"$DATA" && lock_within "$1" 9; } || { echo "another failoverd action on $DATA is in progress" && exit 1; }
+		reload true
+	)
 }
 
 # A new session has the postmaster's settings.

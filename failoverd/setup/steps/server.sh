@@ -39,7 +39,25 @@ print_trigger_option() {
 
 # Reload, and keep a pending secret out of the log in the way that the host program's muted_reload.sh explains.
 reload_server() {
-	changes=$({ find_secret_changes && printf '%s\n' 'select pg_reload_conf() \gset'; } | sql) || return
+	reload_unless_secret || return
+	[ -z "$changes" ] || (exec 9<"$data_dir" && await_lock && reload_muted)
+}
+
+# Reload, or else set `changes` to what find_secret_changes has found.
+reload_unless_secret() { changes=$({ find_secret_changes && printf '%s\n' 'select pg_reload_conf() \gset'; } | sql); }
+
+# Take the lock of the daemon's actions, which remove the muting lines whenever they write a setting.
+await_lock() {
+	for pause in 0 0.1 0.2 0.7 1 1 2 5; do
+		sleep "$pause"
+		! flock -n 9 || return 0
+	done
+	echo "another failoverd action on $data_dir is in progress" >&2
+	return 1
+}
+
+reload_muted() {
+	reload_unless_secret || return # An action may have changed the values in the meantime.
 	[ -n "$changes" ] || return 0
 	drop_muting='/^LOG_min_messages /,/^log_MIN_messages /{/^LOG_min_messages /d;/^log_MIN_messages /d;/^restore_command /d;/^primary_conninfo /d;}'
 	edit_file "$data_dir/postgresql.auto.conf" "$drop_muting" "$(printf '%s\n' "LOG_min_messages = 'panic'" "${changes#muted=}")" &&

@@ -1,5 +1,8 @@
 """A secret in a server's settings is not logged by our reloads, nor quoted from its log."""
 
+import fcntl
+import os
+
 import pytest
 
 from failoverd.config.grants import grants
@@ -126,7 +129,8 @@ async def test_status_quotes_a_failed_recovery_end_command_without_its_text(stan
 
 
 async def reload_to_reconnect(primary, standby):
-    assert (await servers.host_client(standby).act("reconnect")).done
+    answer = await servers.host_client(standby).act("reconnect")
+    assert answer.done, answer.fields
 
 
 async def reload_for_timelines(primary, standby):
@@ -152,7 +156,7 @@ async def reload_in_a_step_of_setup(primary, standby):
     is_done = "select current_setting('work_mem') = '7MB'"
     step = sql_step(member, "", is_done, f"alter system set work_mem = '7MB';\n{RELOAD}")
     result = Shell("").run(step.act)
-    assert result.status == 0, result
+    assert result.status == 0, result.complaint
 
 
 @pytest.mark.parametrize(
@@ -166,4 +170,18 @@ async def test_secret_that_an_operator_has_not_reloaded_is_not_logged(primary, s
     inherit(standby, as_line("restore_command", COMMAND))
     await reload(primary, standby)
     assert show(standby, "restore_command") == COMMAND
+    assert_log_is_clean_and_on(standby)
+
+
+@pytest.mark.parametrize("reload", [reload_to_reconnect, reload_in_a_step_of_setup])
+async def test_muting_does_not_write_the_settings_during_another_action(primary, standby, reload):
+    inherit(standby, as_line("restore_command", COMMAND))
+    lock = os.open(standby.data_dir, os.O_RDONLY)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        with pytest.raises(AssertionError, match="another failoverd action"):
+            await reload(primary, standby)
+    finally:
+        os.close(lock)
+    assert show(standby, "restore_command") == ""
     assert_log_is_clean_and_on(standby)
