@@ -272,6 +272,19 @@ def synchronous_privileges(primary: Member, user: str) -> Iterator[Step]:
         ).routine(f"the role {user}")  # fmt: skip
 
 
+def with_later_revokes(opposite: str, user: str) -> str:
+    """Extend the recorded SQL that drops a role, so that it revokes `synchronous_privileges` too.
+
+    A later setup may have granted them, after an upgrade of failoverd or of PostgreSQL.
+    """
+    since, _, privileges = PRIVILEGES[MANAGED]
+    revokes = "".join(f"revoke {privilege} from {quoted(user)};" for privilege in privileges)
+    is_supported = f"pg_catalog.current_setting('server_version_num')::int >= {since * 10000}"
+    drop = f"drop role {quoted(user)};"
+    revoking = f"select {sql_literal(revokes)} where {is_supported} \\gexec\n"
+    return opposite.replace(drop, revoking + drop)
+
+
 def replication_role(primary: Member, user: str, secret: str) -> Step:
     exists = user in primary.server.sql["passwords"]
     return role(
