@@ -64,7 +64,10 @@ from failoverd.core.failover.switchover import (
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.crash_restarts import is_restarting_primary
 from failoverd.core.reconcile.nodes import leads_standbys
-from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose
+from failoverd.core.reconcile.rolling_restart import (
+    is_primary_down_on_purpose,
+    owes_primary_a_start,
+)
 from failoverd.core.reconcile.split_brain import split_brain_text
 from failoverd.core.reconcile.thaws import pending_thaws
 from failoverd.core.state import effects, results
@@ -117,7 +120,7 @@ def starting(
         return resume_incident(machine.incident, machine.memory.primary, machine, now, policy)
     if state.settling is not None and state.settling.primary == machine.memory.primary:
         return replace(state.settling, until=settling_until(now, policy))
-    if machine.paused_by is not None:
+    if machine.paused_by is not None and not owes_primary_a_start(machine):
         return Paused(machine.paused_by)
     if machine.memory.primary is not None:
         return Watching()

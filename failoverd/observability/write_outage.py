@@ -16,6 +16,7 @@ from failoverd.core.diagnosis.streaming import streams_directly
 from failoverd.core.facts.cluster import NodeReport, Outcome
 from failoverd.core.facts.values import Instant, Lsn, NodeName, Now
 from failoverd.core.policy import Policy
+from failoverd.core.reconcile.rolling_restart import is_shutdown_overdue
 from failoverd.core.reporting.outage import lacks_receivers
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.jobs import RECORDED
@@ -132,7 +133,10 @@ class WriteWatch:
             since = None
         refused_s = 0.0 if since is None else max(0.0, now.monotonic - since)
         unseen_s = refused_s if self._accepted_at is None else now.monotonic - self._accepted_at
-        is_overdue, excuse = unseen_s >= limit_s, _excuse(machine, now, is_blocked=is_blocked)
+        is_overdue, excuse = (
+            unseen_s >= limit_s,
+            _excuse(machine, now, policy, is_blocked=is_blocked),
+        )
         # The stated length must not shrink, so an outage keeps the earlier of its two starts.
         if since is not None and unseen_s - refused_s < limit_s:
             text, seconds = (_UNSEEN, unseen_s) if self._was_out_of_sight else (_DOWN, refused_s)
@@ -225,7 +229,7 @@ def _witness(machine: Machine, policy: Policy) -> NodeName | None:
     return None
 
 
-def _excuse(machine: Machine, now: Now, *, is_blocked: bool) -> Excuse | None:
+def _excuse(machine: Machine, now: Now, policy: Policy, *, is_blocked: bool) -> Excuse | None:
     """Return the announced work that is expected to keep the writes down right now, or None."""
     if machine.in_procedure:
         is_planned = machine.incident is not None and machine.incident.trigger is Trigger.SWITCHOVER
@@ -239,5 +243,7 @@ def _excuse(machine: Machine, now: Now, *, is_blocked: bool) -> Excuse | None:
         return Excuse.MAINTENANCE
     plan, steps = machine.rolling_restart, (RollingStep.RESTARTING, RollingStep.VERIFYING)
     if plan is None or not plan.is_at(RestartMethod.IN_PLACE, *steps) or now.wall >= plan.until:
+        return None
+    if is_shutdown_overdue(machine, now, policy):
         return None
     return None if machine.diagnosis is Diagnosis.UNREACHABLE else Excuse.ROLLING_RESTART

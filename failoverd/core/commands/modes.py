@@ -25,6 +25,7 @@ from failoverd.core.state import events
 from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase
+from failoverd.core.state.rolling_restart import RestartMethod, RollingStep
 from failoverd.core.state.states import (
     Blocked,
     BlockReason,
@@ -145,12 +146,17 @@ def apply_relax(machine: Machine, command: events.OperatorRelaxes, *_: object) -
 def _pause_state(machine: Machine, by: str) -> State:
     """Return the state to enter after `failoverd pause`.
 
-    A failover in progress finishes before the pause begins. A failover that is blocked because the
-    primary could not be fenced is undone, unless a standby was already asked to promote.
+    A failover in progress finishes before the pause begins, and so does a restart of the primary. A
+    failover that is blocked because the primary could not be fenced is undone, unless a standby was
+    already asked to promote.
     """
     pending = machine.state.returns_to if isinstance(machine.state, Blocked) else None
     if isinstance(pending, Fencing) and not machine.promotion_requested:
         return give_up_fence(pending, machine, by)
+    plan = machine.rolling_restart
+    is_restarting = plan is not None and plan.is_at(RestartMethod.IN_PLACE, RollingStep.RESTARTING)
+    if is_restarting and isinstance(machine.state, Watching):
+        return machine.state
     return machine.state if machine.in_procedure or machine.is_redirecting else Paused(by)
 
 

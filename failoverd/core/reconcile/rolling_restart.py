@@ -29,6 +29,7 @@ from failoverd.core.commands.stopping_standby import why_not_to_stop_yet
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis, describe
 from failoverd.core.diagnosis.replay import backlog_bytes
 from failoverd.core.diagnosis.streaming import streams_on
+from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.dead_man import Phase
 from failoverd.core.facts.maintenance import Maintenance
 from failoverd.core.facts.values import Lsn, NodeName, Now, WallTime, in_seconds, is_due
@@ -115,6 +116,30 @@ def is_primary_down_on_purpose(machine: Machine) -> bool:
     if plan.is_at(RestartMethod.IN_PLACE, RollingStep.VERIFYING):
         return machine.view.report(plan.node).began_at <= plan.since
     return plan.is_at(RestartMethod.IN_PLACE, RollingStep.RESTARTING)
+
+
+def _is_restarting_primary(machine: Machine) -> bool:
+    """Return whether the primary may have been told to stop, and has yet to be started again."""
+    plan = machine.rolling_restart
+    is_restarting = plan is not None and plan.step is RollingStep.RESTARTING
+    return is_restarting and is_primary_down_on_purpose(machine)
+
+
+def owes_primary_a_start(machine: Machine) -> bool:
+    """Return whether the rolling restart has taken the primary down, so that it must not end yet.
+
+    A slow shutdown outlasts a call, and only a later call starts the primary again.
+    """
+    return _is_restarting_primary(machine) and not machine.primary_report.writable
+
+
+def is_shutdown_overdue(machine: Machine, now: Now, policy: Policy) -> bool:
+    """Return whether a rolling restart has waited unusually long for the primary to shut down."""
+    plan = machine.rolling_restart
+    if plan is None or not _is_restarting_primary(machine):
+        return False
+    is_stopping = machine.primary_report.fresh.outcome is Outcome.SHUTTING_DOWN
+    return is_stopping and now.monotonic - plan.since >= policy.recovery_limit_s
 
 
 def needs_dead_man_disarmed(machine: Machine) -> bool:
@@ -259,13 +284,7 @@ def _why_stop(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
     is_abandoned = plan.cancelled_by and not machine.view.report(node).host.look.ok
     if _is_reboot_under_way(machine, plan) and not is_abandoned:
         return ""
-    # A slow shutdown outlasts a call, and only a later call starts the primary again.
-    owes_start = (
-        plan.step is RollingStep.RESTARTING
-        and is_primary_down_on_purpose(machine)
-        and not machine.primary_report.writable
-    )
-    if plan.cancelled_by and not owes_start:
+    if plan.cancelled_by and not owes_primary_a_start(machine):
         return f"{plan.cancelled_by} cancelled it."
     return as_sentence(_cluster_problem(machine, plan, policy)) or _node_problem(machine, plan)
 
@@ -276,7 +295,8 @@ def _cluster_problem(machine: Machine, plan: RollingRestart, policy: Policy) -> 
     if incident is not None:
         is_ours = has_switched and incident.is_requested_switchover
         return "" if is_ours else "a failover or another switchover began"
-    if machine.paused_by is not None:
+    is_pause_deferred = isinstance(machine.state, Watching) and owes_primary_a_start(machine)
+    if machine.paused_by is not None and not is_pause_deferred:
         return f"failoverd was paused by {machine.paused_by}"
     if mode_of(machine, policy) is Mode.OBSERVE:
         return machine.other_managers_text or "failover.mode is observe"

@@ -30,7 +30,7 @@ def pending_pause(machine: Machine, policy: Policy) -> Iterator[str]:
     if machine.paused_by is None:
         return
     if not isinstance(machine.state, Paused):
-        yield "the pause begins only after the failover or the probes that are in progress"
+        yield "the pause begins only after the failover, restart or probes that are in progress"
         return
     if (arming := machine.dead_man) is not None:
         report = machine.view.report(arming.node)

@@ -10,6 +10,7 @@ The plan follows from what the servers show now, whatever the state of the failo
 """
 
 import math
+import shlex
 from dataclasses import replace
 
 from failoverd.core.commands.restore import finishing_command, is_choice_of_history
@@ -31,7 +32,7 @@ from failoverd.core.failover.incident_elections import trial_election
 from failoverd.core.failover.presumed_primary import unconfirmed_rivals, with_presumed_primary
 from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.policy import Mode, Policy
-from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose
+from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose, is_shutdown_overdue
 from failoverd.core.reporting.all_in_recovery import promote_by_hand
 from failoverd.core.reporting.next_steps import Action, NextStep, WayOut
 from failoverd.core.reporting.outage import may_hang_unseen
@@ -88,6 +89,8 @@ def way_out(machine: Machine, now: Now, policy: Policy, *, commits_hang: bool = 
         return own.way_out
     if isinstance(state, Promoting):
         return _during_promotion(plan, state.candidate).way_out
+    if is_shutdown_overdue(machine, now, policy):
+        return _stop_immediately(plan).way_out
     is_working = (machine.in_procedure or machine.is_redirecting) and not is_blocked
     if is_working or is_primary_down_on_purpose(machine) or not _has_lasted(plan):
         return WayOut()
@@ -100,6 +103,22 @@ def way_out(machine: Machine, now: Now, policy: Policy, *, commits_hang: bool = 
     if machine.memory.primary is None and not machine.writers:
         plan = replace(plan, machine=with_presumed_primary(machine, policy))
     return _with_boot_first(_while_down(plan).way_out, machine)
+
+
+def _stop_immediately(plan: StepPlan) -> StepPlan:
+    """Add the step that ends the primary's shutdown, after which the rolling restart starts it."""
+    node, facts = plan.primary, plan.machine.primary_report.host.facts
+    user = "postgres" if facts is None or facts.user == "root" else facts.user
+    place = plan.machine.memory.installations.get(node)
+    pg_ctl = [f"{place.bin_dir}/pg_ctl", "-D", place.data_dir] if place else ["pg_ctl"]
+    return plan.on_host(
+        f"{node} has not finished shutting down",
+        Action.REPAIR_SERVER,
+        f"If you cannot wait, stop {node} immediately, and failoverd starts it again.",
+        node,
+        shlex.join(["sudo", "-u", user, *pg_ctl, "stop", "-m", "immediate"]),
+        "This empties its unlogged tables.",
+    )
 
 
 def _with_boot_first(way: WayOut, machine: Machine) -> WayOut:

@@ -15,6 +15,7 @@ from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.failover.redirection import PAUSE_AGAIN_S, PAUSE_ATTEMPTS
 from failoverd.core.policy import NodePolicy, TargetPolicy
 from failoverd.core.reporting.rolling_restart import step_detail
+from failoverd.core.reporting.way_out import way_out
 from failoverd.core.state.effects import (
     Checkpoint,
     CloseTarget,
@@ -46,7 +47,7 @@ from failoverd.core.state.rolling_restart import (
     RestartRequest,
     RollingStep,
 )
-from failoverd.core.state.states import Fencing, Suspect, Watching
+from failoverd.core.state.states import Fencing, Paused, Suspect, Watching
 from failoverd.observability.status_document import status_document
 from tests.support.builders import (
     FAILED,
@@ -67,6 +68,7 @@ from tests.support.builders import (
     sender,
     streaming,
 )
+from tests.support.reported import Reported
 from tests.support.unattended import down_primary
 
 LIMITS = (("max_connections", 100), ("max_wal_senders", 10))
@@ -140,6 +142,40 @@ def test_cancelled_restart_starts_the_primary_whose_shutdown_it_has_begun(primar
     assert daemon.sees(primary, cut_off(), after=2).asked(StopAndStart)
     daemon.answered(StopAndStart, Restarted(WORDS)).sees(PRIMARY, STANDBY)
     assert daemon.machine.rolling_restart.failure == "bob cancelled it."
+
+
+@pytest.mark.parametrize("primary", [says(Outcome.SHUTTING_DOWN), STOPPED])
+@pytest.mark.parametrize("is_daemon_restarted", [False, True])
+def test_pause_begins_once_the_restarted_primary_is_back(primary, is_daemon_restarted):
+    daemon = poll_until(stopping_primary(cluster()), RollingStep.RESTARTING)
+    daemon.told(OperatorPause("bob"))
+    if is_daemon_restarted:
+        daemon.restarted().sees(primary, cut_off())
+    else:
+        daemon.answered(StopAndStart, EffectFailed(STILL_STOPPING, WORDS))
+    assert daemon.sees(primary, cut_off(), after=2).asked(StopAndStart)
+    daemon.answered(StopAndStart, Restarted(WORDS)).sees(PRIMARY, STANDBY).sees(PRIMARY, STANDBY)
+    assert (type(daemon.state), step(daemon)) == (Paused, RollingStep.STOPPED)
+
+
+def test_status_offers_to_end_a_shutdown_that_outlasts_the_recovery_limit():
+    daemon = Reported(TWO)
+    for _ in range(3):
+        daemon.sees(PRIMARY, STANDBY)
+    poll_until(stopping_primary(daemon), RollingStep.RESTARTING)
+
+    def steps_after(seconds):
+        for _ in range(int(seconds / 30)):
+            daemon.sees(says(Outcome.SHUTTING_DOWN), cut_off(), after=28)
+            daemon.answered(StopAndStart, EffectFailed(STILL_STOPPING, WORDS))
+            daemon.sees(says(Outcome.SHUTTING_DOWN), cut_off(), after=2)
+        return way_out(daemon.machine, daemon.now, daemon.policy).steps
+
+    assert (steps_after(60), daemon.status()["verdict"]["level"]) == ((), "pending")
+    (stop,) = steps_after(daemon.policy.recovery_limit_s)
+    assert stop.command.endswith("stop -m immediate")
+    assert "unlogged" in stop.risk
+    assert daemon.status()["verdict"]["level"] == "critical"
 
 
 def test_progress_mentions_the_primary_only_if_it_is_in_doubt():
