@@ -112,6 +112,8 @@ class DeadManRenewal:
         """When the host last acknowledged a renewal, or the witnesses were asked instead."""
         self._hold_tried_at = Instant(-math.inf)
         self._hold_refusals = 0
+        self._hold_deadlines: dict[NodeName, Instant] = {}
+        """Until when an unanswered request can begin to create each witness's hold."""
         self._round_trips_s: dict[NodeName, float] = {}
         """The quickest poll of each node."""
         self._names: frozenset[str] = frozenset()
@@ -342,8 +344,11 @@ class DeadManRenewal:
             return frozenset()
         servers = {name: machine.view.server(name) for name in arming.standbys}
         hold = arming.marker + HOLD_SUFFIX
+        dated = {name for name, at in self.renewals.held_by.items() if math.isfinite(at)}
         return frozenset(
-            n for n, server in servers.items() if server and hold not in server.markers
+            name
+            for name, server in servers.items()
+            if server and not (hold in server.markers and name in dated)
         )
 
     async def _hold(self, arming: Arming, witness: Node) -> None:
@@ -353,26 +358,28 @@ class DeadManRenewal:
         reading = host_clock_reading(status, asked_at, clock.boottime()) if status.done else None
         if reading is None or self._arming is None:
             return
-        earlier = self.renewals.held_by.get(witness.name, asked_at)
-        latest = Instant(clock.boottime() + HOLD_LANDS_WITHIN_S)
-        self.renewals = with_hold_by(self.renewals, witness.name, latest)
+        earlier = self._hold_deadlines.get(witness.name, asked_at)
+        self._hold_deadlines[witness.name] = Instant(clock.boottime() + HOLD_LANDS_WITHIN_S)
+        self.renewals = with_hold_by(self.renewals, witness.name, Instant(math.inf))
         expires = centiseconds(reading.uptime_s + ACT_LIFETIME_S)
         arguments = {"arming": arming.marker, "boot_id": reading.boot_id, "expires": expires}
-        arguments["count"] = str(self._slots_to_leave(witness.name))
+        arguments["count"] = str(self._slots_to_leave(arming, witness.name))
         answer = await self._ask(witness, "dead_man_hold", arguments)
         if answer.exit_status == HostExit.NOT_DONE:
             self._hold_refusals += 1
         elif answer.done:
-            self._hold_refusals = 0
+            self._hold_refusals, self._hold_deadlines[witness.name] = 0, earlier
             done_at = max(earlier, clock.boottime())
             self.renewals = with_hold_by(self.renewals, witness.name, done_at)
 
-    def _slots_to_leave(self, witness: NodeName) -> int:
+    def _slots_to_leave(self, arming: Arming, witness: NodeName) -> int:
         """Return how many slots the witness needs as a primary, unless the hold is urgent."""
         machine = self._watched.machine
         server = machine.view.server(witness)
         if server is None or clock.boottime() - self._sql_acknowledged_at >= HOLD_EVERY_S:
             return 0
+        if arming.marker + HOLD_SUFFIX in server.markers:
+            return 0  # The request only dates the hold.
         return len({slot.name for slot in machine.memory.slots} - {s.name for s in server.slots})
 
     def _reading(self, node: Node) -> HostClockReading | None:

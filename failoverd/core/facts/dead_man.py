@@ -62,7 +62,10 @@ that through the witnesses (daemon/dead_man_renewal.py).
 HOLD_MARGIN_S = 10.0
 
 HOLD_LANDS_WITHIN_S = 15.0
-"""How late an unanswered request can create a hold: its deadline plus its statement timeout."""
+"""How late an unanswered request can begin to create a hold: its deadline plus statement timeout.
+
+No timeout interrupts the slot's fsync. Only the answer to a later request shows that it has ended.
+"""
 
 UNWATCHED_LIMIT_S = 2.5
 """How long a watcher may be missing, as while it reconnects, before its switch counts as lost."""
@@ -182,7 +185,10 @@ class Renewals:
     sized_until: Instant = Instant(-math.inf)
     """When every sized renewal that was sent has ended, with its margin."""
     held_by: Mapping[NodeName, Instant] = frozendict()
-    """For each witness, a time after which no request of this process can create its hold."""
+    """For each witness, a time after which no request of this process can create its hold.
+
+    It is infinite while the last request is unanswered.
+    """
 
 
 def renewed_until(arming: Arming, renewals: Renewals, inherited_at: Instant | None) -> Instant:
@@ -213,9 +219,9 @@ def last_asked_at(
     witness: NodeName, frozen_at: Instant, renewals: Renewals, inherited_at: Instant | None
 ) -> Instant:
     """Return that time for a witness that still had its hold after it was frozen (rule 21p)."""
-    inherited_by = None if inherited_at is None else inherited_at + HOLD_LANDS_WITHIN_S
-    known = [at for at in (renewals.held_by.get(witness), inherited_by) if at is not None]
-    return Instant(min(frozen_at, max(known, default=math.inf) + TAKE_HOLD_EVERY_S))
+    inherited_by = -math.inf if inherited_at is None else inherited_at + HOLD_LANDS_WITHIN_S
+    held_by = max(renewals.held_by.get(witness, math.inf), inherited_by)
+    return Instant(min(frozen_at, held_by + TAKE_HOLD_EVERY_S))
 
 
 def watched_until(arming: Arming, renewals: Renewals) -> Instant:

@@ -62,7 +62,7 @@ _PROOF = of(
      "The proof does not wait for a renewal that has named its length."),
     ("hold-not-read", 'strict=True) if answer.row["held"])', "strict=True))",
      "A witness that has granted time counts as one that has not."),
-    ("hold-of-any-age", "max(known, default=math.inf) + TAKE_HOLD_EVERY_S", "-math.inf",
+    ("hold-of-any-age", "held_by + TAKE_HOLD_EVERY_S", "-math.inf",
      "A hold that was just created rules out a witness's earlier grants."),
     ("old-watcher-gets-sized-renewals", "is_sized=armed.is_sized and armed.supervised and is_marked,", "is_sized=True,",
      "The shorter proof is used although the watcher has not confirmed it."),

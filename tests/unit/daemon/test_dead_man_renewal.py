@@ -10,7 +10,8 @@ import pytest
 
 from failoverd import clock
 from failoverd.core.facts.cluster import Outcome
-from failoverd.core.facts.dead_man import Phase
+from failoverd.core.facts.dead_man import Phase, last_asked_at
+from failoverd.core.facts.reserved_names import HOLD_SUFFIX
 from failoverd.core.facts.sync_guarantee import SyncGuarantee
 from failoverd.core.state.events import DeadManLost
 from failoverd.daemon import dead_man_renewal
@@ -359,10 +360,48 @@ class FullWitness(ScriptedHost):
         return Call(PG2, verb, arguments, "nonce").answer(HostExit.NOT_DONE, reply, 0.0)
 
 
-def test_witness_without_a_free_slot_is_rarely_asked_for_the_hold(renewer):
-    cluster, host, nodes = leased_cluster(), FullWitness(), renewer.watched.nodes
-    nodes[PG2] = replace(nodes[PG1], name=PG2, host=host)
+def sized_cluster(renewer, witness_host):
+    """Return a synchronous cluster with a sized lease, whose witness has that host."""
+    cluster, nodes = leased_cluster(), renewer.watched.nodes
+    nodes[PG2] = replace(nodes[PG1], name=PG2, host=witness_host)
     promise = SyncGuarantee("pg2", frozenset({"pg2"}), in_force=True)
-    machine = replace(cluster.machine, memory=replace(cluster.machine.memory, promise=promise))
-    renewer.run(SimpleNamespace(machine=machine, policy=cluster.policy), 600, is_sized=True)
+    memory = replace(cluster.machine.memory, promise=promise)
+    arming = replace(cluster.machine.dead_man, is_sized=True)
+    machine = replace(cluster.machine, memory=memory, dead_man=arming)
+    return SimpleNamespace(machine=machine, policy=cluster.policy)
+
+
+def test_witness_without_a_free_slot_is_rarely_asked_for_the_hold(renewer):
+    host = FullWitness()
+    renewer.run(sized_cluster(renewer, host), 600)
     assert 2 <= host.refusals <= 8
+
+
+class StalledWitness(ScriptedHost):
+    """A witness's host whose disk stalls during the first request for the hold."""
+
+    def __init__(self, stall_s: float) -> None:
+        super().__init__()
+        self._stall_s, self._holds = stall_s, 0
+
+    async def call(self, verb, arguments, *, timeout_s):
+        self._holds += verb == "dead_man_hold"
+        is_stalled = self._holds and virtual_now() - BEGAN < self._stall_s
+        self.silent_after_s = 0.0 if is_stalled else math.inf
+        return await super().call(verb, arguments, timeout_s=timeout_s)
+
+
+def test_hold_of_an_unanswered_request_does_not_shorten_the_proof(renewer):
+    """No timeout interrupts the fsync of a new slot, which appears whenever the disk returns."""
+    renewals = renewer.run(sized_cluster(renewer, StalledWitness(math.inf)), 60)
+    assert last_asked_at(PG2, BEGAN + 60, renewals, None) == BEGAN + 60
+
+
+@pytest.mark.parametrize("is_inherited", [False, True])
+def test_hold_that_has_appeared_counts_once_a_request_is_answered(renewer, is_inherited):
+    cluster = sized_cluster(renewer, StalledWitness(30.0))
+    seen = view(primary(), witness(LEASE, LEASE + HOLD_SUFFIX))
+    renewer.later = (0.0 if is_inherited else 3.0, replace(cluster.machine, view=seen))
+    renewals = renewer.run(cluster, 60)
+    asked_at = last_asked_at(PG2, BEGAN + 60, renewals, BEGAN if is_inherited else None)
+    assert BEGAN + 30 < asked_at < BEGAN + 45
