@@ -103,6 +103,8 @@ class DeadManRenewal:
         self._session: tuple[Node, SqlSession] | None = None
         self._sql_acknowledged_at = Instant(-FRESH_S)
         self._watcher_seen_at = Instant(-math.inf)
+        self._last_report: WatcherReport | None = None
+        """What this session read at that time."""
         self._quickest_s = math.inf
         """The shortest time in which the session has answered, which is due to the distance."""
         self._clock: tuple[Node, HostClockReading] | None = None
@@ -205,14 +207,18 @@ class DeadManRenewal:
             lag_s = self._lag.worst_since(began)
         if not has_answered and self._is_only_session_stuck(node, began_at):
             self._close_session()
+        lead_s = 0.0
         if report is not None:
-            self._watcher_seen_at = clock.boottime()
+            lead_s = report.lead_s(self._last_report, clock.boottime() - self._watcher_seen_at)
+            self._last_report, self._watcher_seen_at = report, clock.boottime()
             self._note_pace(node, self._watcher_seen_at - asked_at, lag_s)
         if report is not None and self._must_release(arming, node, report):
             await lease_session.request_release(session, arming.epoch, report, RENEW_LIMIT_S)
         elif report is not None:
             grant_s = self._grant_s(node, report)
-            if self._note_request(node, clock.boottime(), grant_s):
+            # The margin of a full renewal covers the lead.
+            stamped_at = Instant(clock.boottime() + (lead_s if grant_s else 0.0))
+            if self._note_request(node, stamped_at, grant_s):
                 await lease_session.renew(session, arming.epoch, report, RENEW_LIMIT_S, grant_s)
         if report is None or report.is_stalled(arming) or report.name not in arming.names:
             if has_answered:
@@ -271,7 +277,7 @@ class DeadManRenewal:
     def _close_session(self) -> None:
         if self._session is not None:
             self._session[1].terminate()
-        self._session = None
+        self._session = self._last_report = None
 
     async def _renew_over_ssh(self, arming: Arming, node: Node) -> None:
         if clock.boottime() - self._sql_acknowledged_at < FRESH_S:

@@ -33,11 +33,21 @@ class WatcherReport:
     name: str
     """The ID of its lease, or RELEASED."""
     uptime_cs: int
-    """A time on the host's clock that is not later than the reading of this report."""
+    """A time on the host's clock that is not later than the reading, except by `lead_s`."""
     age_s: float
     is_renewed: bool
     is_starved: bool = False
     """Whether the watcher runs late, and renewals are slow to reach it. SSH would not help."""
+
+    def lead_s(self, earlier: WatcherReport | None, elapsed_s: float) -> float:
+        """Return how far a forward step of the server's wall clock may have advanced `uptime_cs`.
+
+        `earlier` is the previous report of the same host, which was read `elapsed_s` before.
+        """
+        added_s = min(self.age_s, MOST_AGE_S)
+        if earlier is None:
+            return added_s
+        return max(0.0, min(added_s, (self.uptime_cs - earlier.uptime_cs) / 100 - elapsed_s))
 
     def is_stalled(self, arming: Arming) -> bool:
         """Return whether the report is too old to show that this lease is enforced."""

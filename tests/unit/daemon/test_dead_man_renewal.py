@@ -10,7 +10,7 @@ import pytest
 
 from failoverd import clock
 from failoverd.core.facts.cluster import Outcome
-from failoverd.core.facts.dead_man import Phase, last_asked_at
+from failoverd.core.facts.dead_man import SHORT_GRANT_S, SHORT_MARGIN_S, Phase, last_asked_at
 from failoverd.core.facts.reserved_names import HOLD_SUFFIX
 from failoverd.core.facts.sync_guarantee import SyncGuarantee
 from failoverd.core.state.events import DeadManLost
@@ -405,3 +405,29 @@ def test_hold_that_has_appeared_counts_once_a_request_is_answered(renewer, is_in
     renewals = renewer.run(cluster, 60)
     asked_at = last_asked_at(PG2, BEGAN + 60, renewals, BEGAN if is_inherited else None)
     assert BEGAN + 30 < asked_at < BEGAN + 45
+
+
+class SteppedSession(ScriptedSession):
+    """A primary whose wall clock is set forward just after its last heartbeat, at 20 s."""
+
+    def __init__(self, step_s: float) -> None:
+        super().__init__()
+        self._step_s = step_s
+
+    async def again(self, statement, *, timeout_s):
+        answer = await super().again(statement, timeout_s=timeout_s)
+        if virtual_now() - BEGAN < 20:
+            return answer
+        return SqlAnswer(answer.look, {**answer.row, "age": self._step_s})
+
+
+@pytest.mark.parametrize("step_s", [0.0, 0.8, 3600.0])
+def test_forward_step_of_the_primarys_clock_does_not_outlast_the_proof(
+    renewer, monkeypatch, step_s
+):
+    renewer.sql = SteppedSession(step_s)
+    monkeypatch.setattr(dead_man_renewal, "connect", renewer.sql.connect)
+    monkeypatch.setattr(dead_man_renewal, "sized_grant_s", lambda *_, **__: SHORT_GRANT_S)
+    renewals = renewer.run(sized_cluster(renewer, ScriptedHost()), 20.9)
+    margin_s = renewals.sized_until - (renewer.last_stamp + SHORT_GRANT_S)
+    assert SHORT_MARGIN_S <= margin_s < SHORT_MARGIN_S + 2 * DELAY_S
