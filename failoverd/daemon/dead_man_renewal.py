@@ -100,6 +100,7 @@ class DeadManRenewal:
         self._on_lost = on_lost
         self._on_result = on_result
         self.renewals = Renewals()
+        self._is_stopping = False
         self._session: tuple[Node, SqlSession] | None = None
         self._sql_acknowledged_at = Instant(-FRESH_S)
         self._watcher_seen_at = Instant(-math.inf)
@@ -133,6 +134,21 @@ class DeadManRenewal:
                 group.create_task(self._repeat(self._hold_through_witnesses))
         finally:
             self._close_session()
+
+    async def renew_before_stop(self) -> None:
+        """Replace a short renewal with a full one, for a daemon that leaves the switch armed.
+
+        The keeper extends the lease only once this process has exited, and only before it expires.
+        The renewal goes over SSH, because one over SQL counts only if the watcher reads it in time.
+        """
+        self._is_stopping, arming = True, self._arming
+        if not (arming and arming.is_sized and self._watched.machine.primary_report.answers):
+            return
+        node = self._watched.nodes[arming.node]
+        await self._call(node, "dead_man_status", {})
+        reading = self._reading(node)
+        if reading is not None and self._note_request(node, reading.answered_at):
+            await self._call(node, "dead_man_renew", self._arguments(arming, reading))
 
     async def _repeat(self, renew: Callable[[Arming, Node], Awaitable[None]]) -> None:
         while True:
@@ -194,7 +210,8 @@ class DeadManRenewal:
         is_near = all(self._round_trips_s[n] < NEAR_S for n in (arming.node, *arming.standbys))
         pace, now = node.address.budget.pace, clock.monotonic()
         is_quick = pace.level(now) < Level.OVERLOADED and not pace.lasting_delay_s(now)
-        return sized_grant_s(arming, machine, is_prompt=is_near and is_quick)
+        is_prompt = is_near and is_quick and not self._is_stopping
+        return sized_grant_s(arming, machine, is_prompt=is_prompt)
 
     async def _renew_over_sql(self, arming: Arming, node: Node) -> None:
         session = await self._open_session(node)

@@ -242,6 +242,8 @@ class Supervisor:
                 # A stop that arrives later in a reload needs another run, in order to let go.
                 is_last_run = self._stopping
                 await self._let_go(group)
+                if is_last_run:
+                    await self._renewals.renew_before_stop()
                 self._pass_on_connections()
                 for task in background:
                     task.cancel()

@@ -23,7 +23,7 @@ from failoverd.daemon.poll_schedule import LoopLag, PollBudget, SharedResources
 from failoverd.daemon.supervisor import Supervisor
 from failoverd.effects.context import Node
 from failoverd.journal.store import Journal
-from failoverd.transport.host import HostAnswer
+from failoverd.transport.host import Call, HostAnswer
 from failoverd.transport.postgres import SqlAddress
 from failoverd.transport.ssh import SshConnectionPool
 from tests.support.builders import PG1
@@ -141,6 +141,32 @@ async def test_reload_does_not_cut_the_last_probe_short(supervising):
     asyncio.get_running_loop().call_soon(supervisor.request_stop)
     await supervisor.run()
     assert supervisor.machine.dead_man.can_prove
+
+
+class AnsweringHost(Host):
+    """A host that reports its clock, and records the verbs."""
+
+    def __init__(self):
+        super().__init__(hangs=False)
+        self.verbs = []
+
+    async def call(self, verb, arguments, **_):
+        self.verbs.append(verb)
+        reply = "begin=nonce\nboot_id=boot\nuptime=5000\nnonce=nonce"
+        return Call(PG1, verb, arguments, "nonce").answer(0, reply, 0.0)
+
+
+@pytest.mark.parametrize("is_sized", [True, False])
+async def test_restarting_daemon_leaves_a_full_renewal_behind(supervising, monkeypatch, is_sized):
+    """The keeper takes over only once the daemon has exited, and cannot end a suspension."""
+    machine, host = leased_cluster().machine, AnsweringHost()
+    machine = replace(machine, dead_man=replace(machine.dead_man, is_sized=is_sized))
+    supervisor, setup = supervising(machine)
+    setup.nodes[PG1] = Node(PG1, host, ADDRESS, {})
+    monkeypatch.setattr(supervisor._renewals, "run", asyncio.Event().wait)
+    asyncio.get_running_loop().call_soon(lambda: supervisor.request_stop(is_restart=True))
+    await supervisor.run()
+    assert host.verbs.count("dead_man_renew") == is_sized
 
 
 async def test_former_leader_stops_preparing_for_a_redirect(supervising):
