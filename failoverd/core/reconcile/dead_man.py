@@ -65,6 +65,9 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
             machine = lose_dead_man(
                 machine, arming.node, f"the host of {arming.node} was rebooted", now
             )
+        case Observed() if arming is not None and _has_older_watcher(machine, arming):
+            why = f"the watcher of an older release has taken over on {arming.node}"
+            machine = lose_dead_man(machine, arming.node, why, now)
         case Observed() if arming is not None and (witness := _unmarked_witness(machine, arming)):
             why = f"{witness} no longer shows it as armed, as when {arming.node} is overloaded"
             machine = lose_dead_man(machine, arming.node, why, now)
@@ -176,6 +179,14 @@ def _booted_since(machine: Machine, arming: Arming) -> bool:
     if arming.supervised or arming.armed_for is None or facts is None or not report.host.look.ok:
         return False
     return facts.boot_id not in ("", arming.armed_for.boot_id)
+
+
+def _has_older_watcher(machine: Machine, arming: Arming) -> bool:
+    """Return whether a sized lease was resumed by a watcher that leaves the holds in place."""
+    host = machine.view.report(arming.node).host
+    if not arming.is_sized or host.facts is None or host.look.began_at <= arming.since:
+        return False
+    return host.look.ok and host.facts.dead_man == "armed" and not host.facts.has_sized_watcher
 
 
 def _has_left_keeper(arming: Arming, policy: Policy) -> bool:

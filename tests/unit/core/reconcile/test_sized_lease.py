@@ -69,6 +69,20 @@ def test_overloaded_primary_keeps_a_longer_lease_until_it_is_prompt():
     assert (machine.dead_man.phase, machine.dead_man.ttl_s) == (Phase.ASKED, TTL_S)
 
 
+@pytest.mark.parametrize(
+    ("is_watcher_sized", "seen_after_s", "phase"),
+    [(False, 1, Phase.LOST), (False, -1, Phase.ARMED), (True, 1, Phase.ARMED)],
+)
+def test_sized_lease_is_lost_once_an_older_watcher_resumes_it(
+    is_watcher_sized, seen_after_s, phase
+):
+    cluster = leased_cluster()
+    host, at = cluster.machine.primary_report.host, cluster.machine.dead_man.since + seen_after_s
+    facts = replace(host.facts, dead_man="armed", has_sized_watcher=is_watcher_sized)
+    host = replace(host, facts=facts, look=replace(host.look, began_at=at))
+    assert after_poll(cluster, sized(cluster.machine), host=host).dead_man.phase is phase
+
+
 def test_asynchronous_lease_is_not_lengthened():
     cluster = leased_cluster()
     machine = after_poll(cluster, sized(cluster.machine, promise=None), is_overloaded=True)
