@@ -379,9 +379,15 @@ note_witness() {
 
 # note_sample SENT BYTES BACKEND: remember how far the acknowledged commits reached at that time.
 note_sample() {
-	[ "$2" = "$LAST_LSN" ] || ADVANCED=$1
+	[ "$2" = "$LAST_LSN" ] || { ask_returning_standby && ADVANCED=$1; }
 	SAMPLED=$1 LAST_LSN=$2 BACKEND=$3 SAMPLES="$SAMPLES $1:$2"
 	cover_samples
+}
+
+# The failed questions to a standby that was cut off say nothing once it acknowledges commits again.
+ask_returning_standby() {
+	[ "$IS_SIZED $PHASE" = 'yes armed' ] && [ "$((ASKED - VOUCHED))" -gt "$((REHEARSE_EVERY * 3 / 2))" ] || return 0
+	[ "$LAST_LSN" != 0 ] && [ "$((NOW - ADVANCED))" -lt "$((REHEARSE_EVERY / 2))" ] || ASKED=0
 }
 
 # Advance COVERED, the time before which every commit has reached a witness or was seen by a daemon.

@@ -153,6 +153,28 @@ def test_idle_primary_that_cannot_ask_a_streaming_standby_is_alone(
     assert run_in_watcher(ARMED + script) == str(is_alone)
 
 
+@pytest.mark.parametrize(
+    ("acknowledged_lsn", "advanced_s_ago", "results"),
+    [(0, 5, "asked"), (4096, 50, "asked"), (4096, 1, "alone")],
+    ids=["standby reconnects", "standby catches up", "standby has streamed all along"],
+)
+def test_standby_that_returns_from_a_cut_is_asked_before_the_primary_is_alone(
+    acknowledged_lsn, advanced_s_ago, results
+):
+    script = f"""
+        IS_SIZED=yes NOW=100000 ASKED=99000 VOUCHED=93000 LAST_LSN={acknowledged_lsn} LATE_TICK=0
+        ADVANCED=$((NOW - {advanced_s_ago * 100})) HANDLED=$NOW VERIFIED=$NOW
+        DEADLINE=$((NOW + 300)) OVERDUE_AT=$((NOW + 100)) MISSED_AT=$((NOW + 170))
+        is_starved() {{ false; }}
+        is_throttled() {{ false; }}
+        ask_witnesses() {{ ASKED=$NOW && echo asked; }}
+        note_sample $NOW 8192 99
+        keep_lease
+        ! is_alone || echo alone
+    """
+    assert run_in_watcher(ARMED + script) == results
+
+
 @pytest.mark.parametrize(("ttl_cs", "limits"), [(300, "300 2.5"), (2000, "1200 10.5")])
 def test_sized_arming_is_at_least_as_patient_as_a_full_one(ttl_cs, limits):
     script = f"""
