@@ -119,6 +119,6 @@ ask_peers_to_continue() {
 	# shellcheck disable=SC2317 # called when a peer refuses
 	finish() { exit; }
 	ASK_PREFIX=''
-	ask_all_peers
+	ask_all_peers grants
 	emit unanimous "$ID" "$ASKED"
 }

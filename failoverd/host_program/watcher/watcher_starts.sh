@@ -76,6 +76,7 @@ handle_start_event() {
 		[ "$WANTS_START" = no ] || [ "$first $second $third" = "$LAST_REFUSAL" ] || report "not starting PostgreSQL: $first $second $third $fourth."
 		LAST_REFUSAL="$first $second $third"
 		;;
+	unopposed) [ "$WANTS_START" = no ] || [ "$first" -lt "$WANTED_SINCE" ] || LAST_REFUSAL='' CHECKED=0 ;;
 	permitted | opened)
 		[ "$first $WANTS_START" = "$ID yes" ] && [ "$second" -ge "$WANTED_SINCE" ] && [ "$((NOW - second))" -lt "$((WITNESS_GRANT - __LEAST_GRANT_LEFT_CS__))" ] ||
 			return 0
@@ -117,12 +118,15 @@ check_start() {
 		emit opened "$ID" "$CHECKED"
 		return
 	fi
-	ask_all_peers
+	# A peer logs an error whenever it has no hold to drop, so a start that was refused first asks
+	# without taking it. That permits nothing.
+	if [ -n "$LAST_REFUSAL" ] && is_armed_phase "$PHASE"; then start_question=vouches; else start_question=grants; fi
+	ask_all_peers "$start_question"
 	FD_until='' FD_seconds=2
 	if [ "$REQUIRED" -gt 0 ] && ! has_wal_pages "$REQUIRED"; then name_position "$REQUIRED" && FD_until=$POSITION; fi
 	check_primary_restart
 	check_not_held_down
-	emit permitted "$ID" "$CHECKED"
+	if [ "$start_question" = grants ]; then emit permitted "$ID" "$CHECKED"; else emit unopposed "$CHECKED"; fi
 }
 
 is_start_needed() {
@@ -141,7 +145,7 @@ awaits_reaping() {
 		! read_stat "/proc/$PID_FILE_PID" && [ -n "$STATE" ]
 }
 
-# Exit unless every peer vouches. Set REQUIRED to the highest of their WAL positions.
+# ask_all_peers grants|vouches: exit unless every peer agrees. Set REQUIRED to the highest of their WAL positions.
 ask_all_peers() {
 	[ -n "$FD_peers" ] || refuse_restart "there is no other node to ask"
 	peers=$(printf '%s\n' "$FD_peers" | cut -d ' ' -f 1)
@@ -150,7 +154,7 @@ ask_all_peers() {
 	answers=$(
 		ASK_BY_NAME=yes # After a power cut, another node may have a peer's last known address.
 		for peer_name in $peers; do
-			if grants "$peer_name"; then echo "$PEER_BYTES"; else echo "$PEER_PROBLEM"; fi &
+			if "$1" "$peer_name"; then echo "$PEER_BYTES"; else echo "$PEER_PROBLEM"; fi &
 		done
 		wait
 	)

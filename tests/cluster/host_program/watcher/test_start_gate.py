@@ -209,6 +209,30 @@ async def test_primary_is_held_if_its_peer_is_frozen_or_promoted(gated, standby)
     assert "pg2 is on the later timeline 2" in refusal(gated)
 
 
+@pytest.mark.campaign
+async def test_held_start_of_an_armed_primary_logs_no_further_errors_on_its_peer(gated, standby):
+    def count_errors():
+        return standby.log.read_text().count('_held" does not exist')
+
+    def set_slot(name):
+        change = f"alter system set primary_slot_name = '{name}';"
+        postgres.sql(standby, f"{change} select pg_reload_conf();")
+
+    gated.restart_through_gate()
+    await gated.start_watcher()
+    with gated.renewing():
+        await gated.arm(standby)
+        set_slot("failoverd_frozen_8")
+    gated.wait_until_down()
+    gated.wait_for_beat(uptime_cs() + 300)
+    errors = count_errors()
+    gated.wait_for_beat(uptime_cs() + 300)
+    assert count_errors() == errors
+    set_slot("")
+    gated.wait_until_writable()
+    assert count_errors() > errors, "the start was permitted without taking the hold"
+
+
 async def test_primary_is_held_if_its_peer_belongs_to_another_cluster(
     gated, installation, work_dir, running
 ):
