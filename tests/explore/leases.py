@@ -2,6 +2,9 @@
 
 Nothing here has a duration. A lease may expire at any moment at which nobody vouches for it, and a
 watcher may release it at any moment, so the search covers every timing. Watchers are supervised.
+
+The length of a renewal and the hold slots only decide when a lease ends, so the simulator checks
+them. Here, a sized lease differs in its TTL, and in that an expiry first suspends the server.
 """
 
 from collections.abc import Iterator
@@ -11,7 +14,7 @@ from failoverd.core.facts.dead_man import HostClockReading, ServerRun
 from failoverd.core.facts.values import Instant, NodeName
 from failoverd.core.state.effects import ArmDeadMan, WriteRecord
 from failoverd.core.state.results import DeadManArmed, RecordWritten, Result
-from tests.explore.world import CLEAN, DEAD, EVIDENCE, FAILED, LEASE_NAME, UP, Stamp, World
+from tests.explore.world import CLEAN, DEAD, EVIDENCE, FAILED, HUNG, LEASE_NAME, UP, Stamp, World
 
 
 def write_record(world: World, effect: WriteRecord) -> tuple[World, Result]:
@@ -35,11 +38,12 @@ def arm_lease(world: World, effect: ArmDeadMan, now: Instant) -> tuple[World, Re
     armed = replace(
         server.released(), dead_man=Stamp(effect.epoch), witnesses=witnesses, fired=False
     )
+    armed = replace(armed, ttl_s=effect.ttl_s) if server.has_sized_watcher else armed
     boot = f"boot {server.boot}"
     run, reading = ServerRun(boot, 1, "1"), HostClockReading(boot, 1.0, now, now)
     is_gated = server.is_gate_closed
     result = DeadManArmed(LEASE_NAME, run, reading, EVIDENCE, is_gated, witnesses, is_gated)
-    return world.having(name, armed), result
+    return world.having(name, armed), replace(result, is_sized=server.has_sized_watcher)
 
 
 def vouches(world: World, peer: NodeName, name: NodeName) -> bool:
@@ -49,16 +53,36 @@ def vouches(world: World, peer: NodeName, name: NodeName) -> bool:
 
 
 def expire(world: World, name: NodeName) -> World:
-    """Let the lease run out, which kills a server that may accept writes.
+    """Let the lease run out, which suspends or kills a server that may accept writes.
 
     The watcher leaves a guard only on a host that has no start gate.
     """
+    was_running = world[name].writable and not world[name].expired
     server = replace(world[name], expired=True, unmarking="")
     if not server.has_gate and not server.recovery:
         server = replace(server, guard=server.guard or server.dead_man)
-    return world.having(
-        name, replace(server, process=DEAD, fired=True) if server.writable else server
+    if was_running and server.has_sized_watcher and server.is_gate_closed:
+        return world.having(name, replace(server, process=HUNG, was_suspended=True))
+    return (
+        killed(world.having(name, server), name) if server.writable else world.having(name, server)
     )
+
+
+def killed(world: World, name: NodeName) -> World:
+    return world.having(name, replace(world[name], process=DEAD, fired=True, was_suspended=False))
+
+
+def ends_of_suspension(
+    world: World, name: NodeName, *, is_renewed: bool
+) -> Iterator[tuple[str, World]]:
+    """Yield how a suspension can end: the daemon or every peer vouches, or the time is up."""
+    continued = world.having(name, world[name].continued())
+    if is_renewed:
+        yield f"{name} continues after a renewal", continued
+        return
+    if all(vouches(world, peer, name) for peer in world.names if peer != name):
+        yield f"{name} continues, because its peers vouch", continued
+    yield f"{name} is killed after its suspension", killed(world, name)
 
 
 def may_expire(world: World, name: NodeName) -> bool:
@@ -98,7 +122,7 @@ def permitted_by_peers(world: World, name: NodeName) -> World | None:
         return None
     if not all(vouches(world, peer, name) for peer in world.names if peer != name):
         return None
-    passed = replace(server, starting=True, expired=False, fired=False, start_requested=False)
+    passed = replace(server.continued(), starting=True, fired=False, start_requested=False)
     return world.having(name, passed)
 
 

@@ -82,6 +82,7 @@ def moves(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
     yield from replies(node, policy)
     yield from faults(node)
     yield from stalls(node)
+    yield from strains(node)
     yield from power(node)
     yield from host_shutdowns(node)
     yield from expiries(node)
@@ -184,7 +185,8 @@ def faults(node: Node) -> Iterator[tuple[str, Node]]:
         elif ill and budget.restarts:
             spent = replace(budget, restarts=budget.restarts - 1)
             recovery = server.recovery or (bool(server.guard) and server.process != HUNG)
-            back = to(spent, process=UP, host=True, isolated=False, recovery=recovery)
+            process = HUNG if server.is_suspended else UP
+            back = to(spent, process=process, host=True, isolated=False, recovery=recovery)
             yield f"{name} is back", replace(back, changed_by_hand=is_excused)
         if server.guard and server.process in (DEAD, CLEAN) and budget.hands:
             spent = replace(budget, hands=budget.hands - 1)
@@ -210,6 +212,25 @@ def stalls(node: Node) -> Iterator[tuple[str, Node]]:
         elif name == node.machine.memory.primary and world[name].writable and budget.stalls:
             spent = replace(budget, stalls=budget.stalls - 1)
             yield f"the disk of {name} hangs", replace(node, world=after, budget=spent)
+
+
+def strains(node: Node) -> Iterator[tuple[str, Node]]:
+    """Cut the primary off from its standbys only, overload it, or end an overload."""
+    world, budget = node.world, node.budget
+    for name in world.names:
+        server = world[name]
+        is_primary = name == node.machine.memory.primary and server.answers
+        if is_primary and budget.standby_cuts and not server.isolated:
+            after = world.having(name, replace(server, isolated=True))
+            spent = replace(budget, standby_cuts=budget.standby_cuts - 1)
+            yield f"{name} is cut off from its standbys", replace(node, world=after, budget=spent)
+        if server.is_overloaded and server.answers:
+            after = world.having(name, replace(server, is_overloaded=False))
+            yield f"{name} is prompt again", replace(node, world=after)
+        elif is_primary and budget.overloads:
+            after = world.having(name, replace(server, is_overloaded=True))
+            spent = replace(budget, overloads=budget.overloads - 1)
+            yield f"{name} is overloaded", replace(node, world=after, budget=spent)
 
 
 def power(node: Node) -> Iterator[tuple[str, Node]]:
@@ -250,6 +271,9 @@ def expiries(node: Node) -> Iterator[tuple[str, Node]]:
         kept = arming_to_renew(node.machine)
         is_renewed = kept is not None and kept.node == name and server.host
         watched = bool(server.dead_man) and not server.recovery
+        if server.is_suspended:
+            for what, after in leases.ends_of_suspension(node.world, name, is_renewed=is_renewed):
+                yield what, replace(node, world=after)
         if not watched or is_renewed:
             continue
         if leases.may_expire(node.world, name):
@@ -285,8 +309,7 @@ def lease_faults(node: Node) -> Iterator[tuple[str, Node]]:
     for name in world.names:
         server = world[name]
         if server.isolated and budget.reconnections:
-            process = UP if server.process == HUNG else server.process
-            after = world.having(name, replace(server, isolated=False, process=process))
+            after = world.having(name, replace(server.after_hang(), isolated=False))
             spent = replace(budget, reconnections=budget.reconnections - 1)
             yield f"{name} reaches its peers again", replace(node, world=after, budget=spent)
         if server.frozen and server.recovery and budget.lost_freezes:

@@ -47,6 +47,10 @@ class Budget:
     """The daemon loses contact with a primary that keeps running."""
     losses: int = 0
     """Daemon and standbys lose contact with a primary, which may still serve local clients."""
+    standby_cuts: int = 0
+    """The standbys lose contact with a primary that the daemon and the keeper still reach."""
+    overloads: int = 0
+    """The primary answers too slowly for the configured TTL. It may recover at any time."""
     restarts: int = 0
     """A dead, hung or unreachable node comes back without failoverd's help."""
     standbys_lost: int = 0
@@ -81,6 +85,8 @@ class Budget:
     """The last nodes have no data at first."""
     begins_with_fallback: bool = False
     """Whether the last standby's host and the keeper are down at first. Either may come back."""
+    has_sized_watchers: bool = False
+    """Whether the watchers know sized renewals, unlike those of 0.5.0."""
     has_aftermath: bool = True
     """Whether to go on after a failover or after repeated failures, which multiplies the states."""
 
@@ -131,6 +137,8 @@ def first(
     world = beginning(standbys, agent=agent, gate=gate)
     for name in world.names[len(world.names) - budget.new_nodes :]:
         world = world.having(name, replace(world[name], process=EMPTY))
+    for name in world.names if budget.has_sized_watchers else ():
+        world = world.having(name, replace(world[name], has_sized_watcher=True))
     world = replace(world, has_positions=policy.synchronous_managed or bool(budget.commits))
     if policy.keeper:
         world = replace(world, keeper=Keeper(is_empty=True))

@@ -47,7 +47,9 @@ def report(
     facts = server_facts(world, name, now) if server.answers else None
     reach = Look()
     if primary is not None and name != primary and server.host:
-        reach = Look(_sql(world[primary]), now, now)
+        reach = Look(
+            Outcome.TIMED_OUT if world[primary].isolated else _sql(world[primary]), now, now
+        )
     write = Look(Outcome.TIMED_OUT, now, now) if server.is_disk_hung else look
     return NodeReport(
         name=name,
@@ -60,6 +62,8 @@ def report(
         write=write if server.answers and not server.recovery else Look(),
         host=_host_report(server, now),
         reach_primary=reach,
+        is_slow=server.is_overloaded,
+        is_overloaded=server.is_overloaded,
     )
 
 
@@ -146,6 +150,7 @@ def host_facts(server: Server, now: Instant) -> HostFacts:
         epoch=Epoch(server.epoch),
         is_epoch_owned=server.owner is not None,
         dead_man=FIRED if server.fired else "armed" if server.dead_man else "",
+        has_sized_watcher=server.has_sized_watcher,
         start_gate=server.gate,
         start_requested=server.start_requested and not runs,
         is_host_shutting_down=server.is_shutting_down,

@@ -24,6 +24,8 @@ from tests.explore import shutdowns
 from tests.explore.commits import check_commits_are_kept
 from tests.explore.effect_rules import effect_violation
 from tests.explore.keeper import deliveries
+from tests.explore.lease_rules import check_lease
+from tests.explore.leases import killed
 from tests.explore.moves import replies
 from tests.explore.node import Budget, Node, tick
 from tests.explore.world import CLEAN, DEAD, FREEZE, HUNG, UP
@@ -56,6 +58,7 @@ def invariants(before: Node, after: Node) -> None:
     _check_not_killed(before, after)
     _check_handover(before, after)
     check_commits_are_kept(before, after)
+    check_lease(before, after)
     if after.world.keeper is not None and not after.changed_by_hand:
         _check_commits(before, after)
     for asked in after.under_way:
@@ -121,13 +124,14 @@ def _check_handover(before: Node, after: Node) -> None:
 
 
 def _check_not_killed(before: Node, after: Node) -> None:
-    """Check that no watcher kills a primary that reaches a daemon which is not fencing it."""
+    """Check that no watcher stops a primary that reaches a daemon which is not fencing it."""
     name = before.machine.memory.primary
     if name is None or before.machine.incident is not None:
         return
-    server = before.world[name]
-    if server.writable and after.world[name].fired and not server.fired:
-        assert not server.host, f"{name} is killed, although it reaches the daemon"
+    server, then = before.world[name], after.world[name]
+    is_killed = (server.writable or server.is_suspended) and then.fired and not server.fired
+    if is_killed or (server.writable and then.is_suspended):
+        assert not server.host, f"{name} is stopped, although it reaches the daemon"
 
 
 def asked_for(effect: Effect, node: Node) -> None:
@@ -172,7 +176,8 @@ def healed(node: Node) -> Node:
     """Return the state with no faults left, and all hosts and ungated servers running again."""
     world = shutdowns.finished(node.world)
     for name in world.names:
-        server = replace(world[name], is_disk_hung=False)
+        world = killed(world, name) if world[name].is_suspended else world
+        server = replace(world[name], is_disk_hung=False, is_overloaded=False)
         back = server.recovery or bool(server.guard)
         if server.process == HUNG:
             back = server.recovery

@@ -90,6 +90,12 @@ def _managed(budget: Budget, *, keeper: bool, standbys: int = 1) -> Scenario:
     )  # fmt: skip
 
 
+def _sized(budget: Budget, standbys: int = 1) -> Scenario:
+    """Return that cluster with the keeper and a sized lease, up to the end of the failover."""
+    budget = replace(budget, has_sized_watchers=True, has_aftermath=False)
+    return replace(_managed(budget, keeper=True, standbys=standbys), budget=budget)
+
+
 def _shutdown(budget: Budget) -> Scenario:
     """Return a scenario of a cluster from `failoverd setup`, in which hosts shut down in order."""
     return Scenario(budget, dead_man=True, gated=True, rejoin=True, most_states=60_000)
@@ -300,6 +306,20 @@ SCENARIOS = {
     },
     "managed without a keeper: a host isolated, two standbys": _managed(
         Budget(losses=1), keeper=False, standbys=2
+    ),
+    "sized: an isolated primary returns": _sized(Budget(losses=1, restarts=1)),
+    "sized: a commit, an isolated primary returns": _sized(Budget(commits=1, losses=1, restarts=1)),
+    "sized: a suspended primary reaches two peers": _sized(Budget(losses=1, reconnections=1), 2),
+    "sized: a host isolated, the daemon killed": _sized(Budget(losses=1, kills=1)),
+    "sized: a commit, a cut from the standby, a host lost": _sized(
+        Budget(commits=1, standby_cuts=1, losses=1)
+    ),
+    "sized: an overload, a host isolated": _sized(Budget(overloads=1, losses=1)),
+    "sized: an overload ends, a cut from the standby, an answer lost": _sized(
+        Budget(overloads=1, standby_cuts=1, pauses=1, lost_answers=1)
+    ),
+    "sized: a fallback, an overload": _sized(
+        Budget(begins_with_fallback=True, commits=1, overloads=1)
     ),
     "unmanaged: a commit, a host isolated": replace(
         _managed(Budget(losses=1), keeper=False), managed=False

@@ -7,7 +7,7 @@ from operator import attrgetter
 from typing import Any
 
 from failoverd.core.diagnosis.memory import CommitStall, Memory
-from failoverd.core.facts.dead_man import Arming
+from failoverd.core.facts.dead_man import SLOW_TTL_S, Arming
 from failoverd.core.facts.divergence import DivergenceCount
 from failoverd.core.facts.evidence import Frozen, SavedSettings
 from failoverd.core.facts.keeper import KeptWal
@@ -151,7 +151,9 @@ def _gate(value: Gate, now: float, digits: int | None) -> Hashable:
 
 def _arming(value: Arming, now: float, digits: int | None) -> Hashable:
     evidence = bool(value.marker), value.gated, value.supervised, value.standbys, value.refused
-    return value.node, value.epoch, value.phase, evidence, value.retry_at is not None
+    is_settled = value.ttl_s == SLOW_TTL_S and now - value.since > SLOW_TTL_S
+    length = value.is_sized, value.ttl_s, is_settled
+    return value.node, value.epoch, value.phase, evidence, length, value.retry_at is not None
 
 
 def _record(value: PrimaryRecord, now: float, digits: int | None) -> Hashable:

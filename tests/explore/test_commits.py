@@ -6,30 +6,11 @@ import pytest
 
 from failoverd.core.state.events import OperatorFailover, Trigger
 from tests.explore.commits import after_command
-from tests.explore.moves import moves, replies
-from tests.explore.node import first, tick
-from tests.explore.rules import invariants
 from tests.explore.scenarios import SCENARIOS
+from tests.explore.scripted_paths import ISOLATION, after, left_to_daemon
 
 ASYNCHRONOUS = SCENARIOS["unmanaged: a commit, a host isolated"]
 UNREPLICATED_COMMIT = "pg1 commits, and nobody receives it"
-ISOLATION = "pg1 is lost to everybody"
-
-
-def after(scenario, *names):
-    """Return the state after the named moves."""
-    node = first(scenario.policy, scenario.budget, scenario.standbys, gate=scenario.gate)
-    for name in names:
-        node = next(moved for what, moved in moves(node, scenario.policy) if what.startswith(name))
-    return node
-
-
-def left_to_daemon(node, scenario):
-    for _ in range(50):
-        _, moved = next(replies(node, scenario.policy), None) or tick(node, scenario.policy)
-        invariants(node, moved)
-        node = moved
-    return node
 
 
 def test_loss_limit_accepts_a_loss_under_unmanaged():

@@ -21,6 +21,10 @@ SLOW = (
         "a manual change, and an operator who adopts and fences", marks=pytest.mark.campaign
     ),
 )
+WALKED = [
+    pytest.param(name, marks=pytest.mark.campaign if scenario.budget.has_sized_watchers else ())
+    for name, scenario in SCENARIOS.items()
+]
 WALKS = 3
 LOST_HOST = Scenario(Budget(losses=1), most_states=10)
 """Without a fence agent or a dead-man switch, only an operator can replace a lost primary."""
@@ -38,7 +42,7 @@ def test_way_out_exists_from_every_state(name):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.parametrize("name", WALKED)
 def test_way_out_exists_along_random_paths(name):
     scenario = SCENARIOS[name]
     ways_out = WaysOut(scenario.policy)

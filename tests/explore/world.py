@@ -89,6 +89,12 @@ class Server:
     """The timeline in the host's record of the confirmed primary, or 0 if it has none."""
     witnesses: frozenset[NodeName] = frozenset()
     expired: bool = False
+    has_sized_watcher: bool = False
+    """Whether its watcher knows sized renewals, and suspends the server before it kills it."""
+    ttl_s: float = 0.0
+    """The TTL with which a sized lease was armed."""
+    was_suspended: bool = False
+    is_overloaded: bool = False
     unmarking: str = ""
     """The witness whose marker the watcher has dropped in order to release the lease."""
     marker: bool = False
@@ -140,7 +146,18 @@ class Server:
 
     def released(self) -> Server:
         """Return the server without its lease. Its markers may stay behind for any time."""
-        return replace(self, dead_man=None, witnesses=frozenset(), expired=False, unmarking="")
+        return replace(
+            self.continued(), dead_man=None, witnesses=frozenset(), unmarking="", ttl_s=0.0
+        )
+
+    def continued(self) -> Server:
+        """Return the server after its watcher has stopped enforcing an expiry."""
+        process = UP if self.is_suspended else self.process
+        return replace(self, process=process, expired=False, was_suspended=False)
+
+    def after_hang(self) -> Server:
+        """Return the server after a hang has ended. Only its watcher ends a suspension."""
+        return replace(self, process=UP) if self.process == HUNG and not self.is_suspended else self
 
     def unpowered(self) -> Server:
         """Return the server after a loss of power. A lease behind a gate stays, and has expired."""
@@ -150,7 +167,7 @@ class Server:
         return replace(
             self, process=process, fired=False, start_requested=False, starting=False, unmarking="",
             dead_man=dead_man, expired=bool(dead_man), gate=gate, gate_closes_at_boot=False,
-            is_shutting_down=False, is_disk_hung=False,
+            is_shutting_down=False, is_disk_hung=False, was_suspended=False,
         )  # fmt: skip
 
     def reachable(self) -> Server:
@@ -161,9 +178,14 @@ class Server:
         return self.host and self.process == UP
 
     @property
+    def is_suspended(self) -> bool:
+        """Whether its watcher has stopped its processes with a signal (rule 21e)."""
+        return self.was_suspended and self.process == HUNG
+
+    @property
     def writable(self) -> bool:
         """Whether clients that reach the server could commit, even if failoverd cannot see it."""
-        return self.process in (UP, HUNG) and not self.recovery
+        return self.process in (UP, HUNG) and not self.recovery and not self.is_suspended
 
 
 @dataclass(frozen=True, slots=True)
