@@ -17,7 +17,9 @@ print_reload() { find_secret_changes && printf '%s\n' "$RELOAD" && "$@"; }
 reload_muted() {
 	case $query_output in muted=*) ;; *) return 0 ;; esac
 	MUTED_SETTINGS=${query_output#muted=}$LINE_END
-	write_settings "$MUTE = 'panic'" || :
+	# NEW_SECRETS matches further names. Their lines are moved instead of repeated, because PostgreSQL
+	# applies every line of a custom setting that it does not know yet.
+	write_settings "$MUTE = 'panic'$LINE_END${NEW_SECRETS:+$(grep -a -E "^($NEW_SECRETS) = " "$DATA/postgresql.auto.conf")}" || :
 	MUTED_SETTINGS=
 	query_output=$({ printf '%s\n' "$RELOAD" && "$@"; } | sql)
 	ended=$?
@@ -38,7 +40,7 @@ reload_unlocked() {
 }
 
 # A new session has the postmaster's settings.
-has_loaded_secrets() { [ -z "$(find_secret_changes | sql 3)" ]; }
+has_loaded_secrets() { [ -z "$(unset NEW_SECRETS && find_secret_changes | sql 3)" ]; }
 
 is_log_muted() { grep -q -s "^$MUTE " "$DATA/postgresql.auto.conf"; }
 

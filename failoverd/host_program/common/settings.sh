@@ -73,7 +73,7 @@ write_settings() {
 	*"${LINE_END}primary_slot_name"*) edits="$drop_comments; $edits" ;;
 	esac
 	case $written in *primary_slot_name*) edits="/^$WITHOUT_ARCHIVE/d; $edits" values=$values${HOLD_SETTINGS-} ;; esac
-	[ "$written" != "|$MUTE" ] || values=$values$MUTED_SETTINGS
+	case $written in "|$MUTE"*) values=$values$MUTED_SETTINGS ;; esac
 	edits="$DROP_MUTING; $edits"
 	[ -e "$file" ] || { true >"$file" && owned "$file"; } || return 1
 	for _ in 1 2 3; do

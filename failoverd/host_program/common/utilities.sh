@@ -181,8 +181,9 @@ choose_reader() {
 
 # Print a psql script. If a reload would change a value that may hold a secret, it returns the lines that
 # muted_reload.sh describes, except the first, and quits. No statement contains them, so none can log them.
+# NEW_SECRETS forces that.
 find_secret_changes() {
-	printf '%s\n' "select count(*) > 0 as must_mute, coalesce(string_agg(name || ' = ''' ||
+	printf '%s\n' "select count(*) > 0 ${NEW_SECRETS:+or true} as must_mute, coalesce(string_agg(name || ' = ''' ||
 			replace(replace(replace(setting, chr(92), chr(92) || chr(92)), chr(10), chr(92) || 'n'), '''', '''''') || '''' || chr(10), ''), '')
 		|| 'log_MIN_messages = ' || quote_literal(coalesce((select setting from pg_file_settings
 			where applied and lower(name) = 'log_min_messages' order by seqno desc limit 1), 'warning')) as muted

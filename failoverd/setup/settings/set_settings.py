@@ -388,8 +388,11 @@ def _session_libraries(changes: Sequence[Change]) -> str:
 def _request(server: Server, verb: str, changes: Sequence[Change]) -> tuple[Call, str]:
     """Return a call of set_settings.sh, and the script that runs it as the data's owner."""
     lines = (_line(change.name, change.value) for change in changes if change.value is not None)
+    hidden = {c.name for c in changes if c.is_secret or may_be_secret(c.name, "string")}
+    hidden -= {"restore_command", "primary_conninfo"}  # Every reload protects these.
     arguments = {
         **server.arguments,
+        "hidden": "|".join(map(re.escape, sorted(hidden))),
         "changed": " ".join(change.name for change in changes),
         "secret_settings": "\n".join(lines),
         "session_libraries": _session_libraries(changes),

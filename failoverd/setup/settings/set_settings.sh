@@ -4,7 +4,11 @@
 #
 # FD_changed           the names of the settings, in lower case
 # FD_secret_settings   a configuration line for each of them that is not reset
+# FD_hidden            a pattern for those of the names whose values the server must not log
 # FD_session_libraries the new libraries that each session would load
+
+# shellcheck disable=SC2034 # reload_muted reads it
+NEW_SECRETS=$FD_hidden
 
 # Set BEFORE and AFTER to the arguments for write_settings that undo and make the change.
 prepare_change() {

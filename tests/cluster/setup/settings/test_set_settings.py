@@ -134,11 +134,17 @@ def test_values_are_text_and_survive_alter_system(site):
     assert "s3cr3t" not in output + site.daemon.log.read_text()
 
 
-def test_server_does_not_log_a_new_restore_command(site):
-    site.set("--secret", "restore_command", stdin="KEY=hunter2 false\n")
+def test_server_does_not_log_a_secret(site):
+    names, before = ("restore_command", "archive_command", "a.token"), site.entries()
+    options = [word for name in names for word in ("--secret", name)]
+    site.set(*options, stdin="KEY=hunter2 false\n" * len(names))
     site.wait_for_value("restore_command", "KEY=hunter2 false")
-    site.set("--reset", "restore_command")
-    assert not [server for server in site.pair.servers if "hunter2" in server.log.read_text()]
+    site.wait_for_value("a.token", "KEY=hunter2 false")
+    assert {auto_conf(server).read_text().count("hunter2") for server in site.pair.servers} == {3}
+    site.set(*(word for name in names for word in ("--reset", name)))
+    assert site.entries() == before
+    logs = "".join(server.log.read_text() for server in site.pair.servers)
+    assert re.findall(".*hunter2.*", logs) == []
 
 
 def in_campaign(*values):
