@@ -101,6 +101,7 @@ def test_destroyed_primary_loses_no_commit_that_only_the_keeper_had(place):
 
 
 @pytest.mark.long
+@pytest.mark.campaign
 def test_interrupted_demo_leaves_nothing_running(place):
     process = demo(place)
     for line in process.stdout:
@@ -114,6 +115,7 @@ def test_interrupted_demo_leaves_nothing_running(place):
 
 
 @pytest.mark.long
+@pytest.mark.campaign
 def test_keep_leaves_the_demo_running_and_prints_a_stop_script(place):
     process = demo(place, "--keep")
     output = finish(process)
@@ -126,6 +128,7 @@ def test_keep_leaves_the_demo_running_and_prints_a_stop_script(place):
     wait_until(lambda: not running_in(place), 30, "all of it is stopped")
 
 
+@pytest.mark.long
 def test_directory_without_postgresql_is_reported(place):
     process = demo(place, "--postgres", "/nowhere")
     assert "/nowhere" in finish(process)

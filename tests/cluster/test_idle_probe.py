@@ -82,6 +82,7 @@ async def idle(binaries, installations, work_dir, running):
 
 
 @with_each_major
+@pytest.mark.sampled(2)
 async def test_idle_server_writes_no_wal_and_logs_one_line_for_each_connection_test(idle):
     logged = len(idle.server.log.read_text())
     rounds = [await idle.poll() for _ in range(5)]
@@ -111,11 +112,13 @@ async def test_login_is_repeated_after_a_while(idle, monkeypatch):
         "alter system set session_preload_libraries = gone; select pg_reload_conf(), pg_sleep(1)",
     ],
 )
+@pytest.mark.sampled(2)
 async def test_change_that_refuses_logins_after_the_password_is_noticed_at_once(idle, change):
     idle.sql(change)
     assert [(await idle.poll()).fresh.ok for _ in range(2)] == [False, False]
 
 
+@pytest.mark.campaign
 async def test_wrong_password_is_noticed_at_once(idle):
     idle.password = "wrong"
     assert (await idle.poll()).fresh.outcome is Outcome.MISCONFIGURED
@@ -184,6 +187,7 @@ async def test_failed_write_is_repeated_until_it_passes(idle):
 
 
 @with_each_major
+@pytest.mark.sampled(2)
 async def test_application_login_that_fails_after_the_password_is_noticed_at_once(idle, binaries):
     if binaries.major < 15:
         idle.sql("alter system set log_connections = off; select pg_reload_conf(), pg_sleep(1);")

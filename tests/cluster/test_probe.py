@@ -75,6 +75,7 @@ async def test_poll_reports_the_state_of_primary_and_standby(pair):
     await asyncio.gather(primary.close(), standby.close())
 
 
+@pytest.mark.campaign
 async def test_leftover_recovery_target_on_a_standby_is_reported(pair):
     _, standby = pair.servers
     postgres.sql(standby, "alter system set recovery_target_time = '2040-01-01';")
@@ -116,6 +117,7 @@ async def test_slow_host_is_not_reported_as_timed_out_while_its_server_answers(p
     await busy.close()
 
 
+@pytest.mark.campaign
 async def test_poll_uses_only_the_open_session_between_new_connections(pair):
     primary = probe(node(pair, pair.primary))
     first = await poll(primary)
@@ -193,6 +195,7 @@ async def test_timeout_caused_by_event_loop_lag_triggers_no_extra_probes(pair, i
     await primary.close()
 
 
+@pytest.mark.campaign
 async def test_safeguards_are_verified_although_the_primary_is_always_in_doubt(pair, monkeypatch):
     monkeypatch.setattr("failoverd.probe.node.PRIMARY_OVERDUE_S", 1.0)
     node_probe, facts = probe(node(pair, pair.primary)), None
@@ -238,6 +241,7 @@ async def test_thousand_connection_attempts_to_a_hung_server_leak_nothing(pair):
     await until(lambda: descriptors() <= open_before + 2, "every descriptor is closed")
 
 
+@pytest.mark.campaign
 async def test_session_timeouts_leak_nothing(pair):
     target = node(pair, pair.primary)
     loop_tasks, open_before = len(asyncio.all_tasks()), descriptors()

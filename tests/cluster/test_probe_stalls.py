@@ -75,6 +75,7 @@ async def until_released(budget):
 
 
 @pytest.mark.parametrize("index", [0, 1], ids=["primary", "standby"])
+@pytest.mark.sampled(2)
 async def test_status_is_read_while_every_catalog_is_locked(pair, index):
     primary, target = pair.servers[0], node(pair, pair.servers[index])
     probe = SqlProbe(target.address, monotonic, lambda: None)

@@ -115,6 +115,7 @@ def test_healthy_pair_has_no_failures(checked):
     assert "no automatic failover if the primary's host fails" in result.stdout
 
 
+@pytest.mark.campaign
 def test_demo_configuration_ignores_other_managers_on_this_machine(checked, tmp_path):
     manager = shutil.copy(shutil.which("sleep"), tmp_path / "repmgrd")
     with subprocess.Popen([manager, "600"]) as process:
@@ -208,6 +209,7 @@ def test_standby_setting_lower_than_the_primarys_is_detected_and_fixed(checked):
         ("failover", "rto", "1s", "rto"),
     ],
 )
+@pytest.mark.campaign
 def test_configuration_mistake_fails_the_check(checked, section, key, value, check):
     before = checked.config.read_text()
     document = yaml.safe_load(before)
@@ -222,6 +224,7 @@ def test_configuration_mistake_fails_the_check(checked, section, key, value, che
         checked.config.write_text(before)
 
 
+@pytest.mark.campaign
 def test_swapped_data_directories_are_detected(checked):
     before = checked.config.read_text()
     pg1_dir, pg2_dir = (str(server.data_dir) for server in checked.pair.servers)

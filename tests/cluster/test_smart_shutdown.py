@@ -54,6 +54,7 @@ async def poll_until_stopped(probe, server):
 
 
 @pytest.mark.parametrize("index", [0, 1], ids=["primary", "standby"])
+@pytest.mark.sampled(4)
 async def test_sessions_of_two_daemons_end_after_the_last_application(pair, index):
     server = pair[index]
     application = await application_on(server)
@@ -74,6 +75,7 @@ class EndOfTestError(Exception):
     pass
 
 
+@pytest.mark.sampled(2)
 async def test_watcher_and_keeper_leave_after_the_last_application_and_stay_armed(pair, work_dir):
     primary, standby = pair
     async with gated_primary(primary) as gated:

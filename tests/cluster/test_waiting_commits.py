@@ -65,6 +65,7 @@ async def test_age_of_a_wait_omits_the_earlier_transactions_of_a_procedure(clust
 
 
 @pytest.mark.parametrize("by", ["poll", "host"])
+@pytest.mark.long
 async def test_weaker_setting_releases_commits_although_the_standby_is_idle(cluster, by):
     primary, weaker = cluster.pg1, "ANY 1 (pg2, absent)"
     require(primary, "ANY 2 (pg2, absent)")

@@ -14,6 +14,7 @@ def test_list_has_every_version_of_the_changelog_but_the_one_in_preparation():
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit[:8])
+@pytest.mark.long
 def test_commit_has_the_listed_version_and_journal_schema(release):
     package = package_before(release.commit) / "failoverd"
     assert f'__version__ = "{release.version}"' in (package / "__init__.py").read_text()

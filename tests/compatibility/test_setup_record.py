@@ -53,6 +53,7 @@ def overwrite(folder, **fields):
 
 
 @pytest.mark.parametrize("release", RECORDED)
+@pytest.mark.sampled(4)
 def test_record_of_an_earlier_release_is_recognized_and_undone(release, tmp_path):
     restore(release, tmp_path)
     stored = json.loads((tmp_path / "all/setup.json").read_text())
@@ -72,6 +73,7 @@ def test_previous_release_undoes_this_record(tmp_path):
     assert files_in(tmp_path) == ORIGINAL_FILES
 
 
+@pytest.mark.campaign
 def test_edit_during_a_downgrade_is_followed_after_the_upgrade(tmp_path):
     setup_record.write(tmp_path)
     run_previous_release("follow", tmp_path)

@@ -22,6 +22,7 @@ SCENARIOS = {
 @pytest.mark.parametrize("name", SCENARIOS)
 @pytest.mark.long
 @pytest.mark.timeout(900)
+@pytest.mark.sampled(3)
 def test_two_independent_daemons_violate_no_invariant(name):
     budget, total, deep = SCENARIOS[name]
     found = explore(policy_of(1), budget, total, standbys=1, deep=deep)
@@ -32,6 +33,7 @@ def test_two_independent_daemons_violate_no_invariant(name):
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
+@pytest.mark.campaign
 def test_one_fault_is_explored_completely_without_turn_passes():
     found = explore(policy_of(1), any_of(1, orders=False), 1, standbys=1, passes=0)
     assert found.whole

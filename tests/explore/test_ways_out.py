@@ -32,6 +32,7 @@ LOST_HOST = Scenario(Budget(losses=1), most_states=10)
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", [*QUICK, *SLOW])
+@pytest.mark.long
 def test_way_out_exists_from_every_state(name):
     scenario = SCENARIOS[name]
     ways_out = WaysOut(scenario.policy)
@@ -43,6 +44,7 @@ def test_way_out_exists_from_every_state(name):
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", WALKED)
+@pytest.mark.sampled(8)
 def test_way_out_exists_along_random_paths(name):
     scenario = SCENARIOS[name]
     ways_out = WaysOut(scenario.policy)

@@ -217,6 +217,7 @@ def test_server_row_with_nulls_is_parsed_and_encodable(row):
 
 @BOUNDED
 @given(st.text(max_size=20), st.lists(st.text(min_size=1, max_size=20), min_size=1, max_size=3))
+@pytest.mark.campaign
 def test_arbitrary_names_survive_metrics_exposition(cluster, names):
     metrics = MetricsPage()
     policy = Policy(nodes={NodeName(n): NodePolicy(n) for n in names})

@@ -113,6 +113,7 @@ ODDITIES = ("nan", "gA==", "!", "9" * 5000, "1e400", "\x00", "²", "-1")
 
 @pytest.mark.long
 @pytest.mark.parametrize("effect", EFFECTS, ids=lambda effect: type(effect).__name__)
+@pytest.mark.sampled(4)
 def test_effect_returns_encodable_result_when_one_field_is_malformed(effect):
     """The other fields stay valid, so that the effect gets far enough to read the malformed one."""
 
@@ -129,6 +130,7 @@ def test_effect_returns_encodable_result_when_one_field_is_malformed(effect):
 
 @BOUNDED
 @given(effect=st.sampled_from(EFFECTS), said=SAID, status=st.sampled_from([0, 1, 3, 5, 124]))
+@pytest.mark.long
 def test_effect_returns_encodable_result_when_many_fields_are_malformed(effect, said, status):
     async def run():
         async with asyncio.timeout(20):
@@ -169,6 +171,7 @@ def test_non_postgresql_reply_is_a_failed_probe(server, said):
 @given(ODD)
 @example(b"")
 @example(message(b"E", b"SERROR\x00CXXXXX\x00Mno\x00\x00"))
+@pytest.mark.campaign
 def test_malformed_reply_after_login_fails_promote_and_confirm(server, said):
     server.says = LOGGED_IN + said
 

@@ -174,6 +174,7 @@ def assert_valid(answers: list[object]) -> None:
 @example(body=DEEP.encode(), status=200, user=None)
 @example(body=b"", status=200, user=None)
 @example(body=b"\xff{}", status=200, user=None)
+@pytest.mark.campaign
 def test_arbitrary_reply_body_fails_cleanly_or_gives_valid_result(member, body, status, user):
     member.status, member.says = status, body
     assert_valid(asyncio.run(send_all_requests(member.url, user)))
@@ -195,6 +196,7 @@ def test_arbitrary_reply_body_fails_cleanly_or_gives_valid_result(member, body, 
 @example(changed={"code": []}, left_out=set(), status=400, user=None)
 @example(changed={"kvs": None}, left_out=set(), status=200, user=None)
 @example(changed={"header": None}, left_out=set(), status=200, user=None)
+@pytest.mark.campaign
 def test_mutated_reply_fails_cleanly_or_gives_valid_result(member, changed, left_out, status, user):
     reply = {key: WHOLE[key] for key in RIGHT if key not in left_out} | changed
     member.status, member.says = status, json.dumps(reply).encode()
@@ -203,6 +205,7 @@ def test_mutated_reply_fails_cleanly_or_gives_valid_result(member, changed, left
 
 @BOUNDED
 @given(spoilt=st.sampled_from(sorted(LEADER)), value=ANYTHING)
+@pytest.mark.campaign
 def test_mutated_key_fails_cleanly_or_gives_valid_result(member, spoilt, value):
     odd = {**LEADER, spoilt: value}
     reply = {**WHOLE, "kvs": [odd], "responses": [{"response_range": {"kvs": [odd]}}]}
@@ -218,6 +221,7 @@ def test_mutated_key_fails_cleanly_or_gives_valid_result(member, spoilt, value):
 @example(changed={"TTL": 10**400})
 @example(changed={"TTL": "3000000000"})
 @example(changed={"ID": "0"})
+@pytest.mark.campaign
 def test_lease_has_an_id_and_never_outlasts_requested_ttl(member, changed):
     right = {key: WHOLE[key] for key in ("ID", "TTL", "result")}
     member.status, member.says = 200, json.dumps({**right, **changed}).encode()

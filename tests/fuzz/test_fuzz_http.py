@@ -177,6 +177,7 @@ def test_reload_is_no_dry_run_either(control):
 )
 @example(verb="ack", body=b"{}", kind="application/json; charset=no-such")
 @example(verb="ack", body=b"[" * 60_000, kind="application/json")
+@pytest.mark.long
 def test_arbitrary_body_gets_json_reply(control, verb, body, kind):
     path, _ = control
     status, reply = post(path, verb, body, kind)

@@ -87,6 +87,7 @@ async def divide_by_zero(attempt):
     ],
     ids=["expression", "statement", "verb", "argument", "bug", "ignored bug", "real I/O"],
 )
+@pytest.mark.long
 def test_unknown_request_or_bug_in_an_effect_fails_the_run(monkeypatch, check, message):
     async def check_and_promote(effect, context):
         await check(Attempt(context, effect.candidate, "refused"))

@@ -41,6 +41,7 @@ def test_blind_leader_steps_down_and_its_successor_fails_over():
 
 @pytest.mark.long
 @pytest.mark.parametrize("rule", ["other_daemon_hears", "awaits_other_daemons"])
+@pytest.mark.campaign
 def test_invariants_catch_a_daemon_that_ignores_its_followers(rule, monkeypatch):
     monkeypatch.setattr(diagnosis, rule, lambda *_: False)
     broken = [run_plan(p).broken for name, p in PLANS.items() if name.startswith("followers alone")]

@@ -27,6 +27,7 @@ def test_shutdown_stops_writes_briefly_loses_nothing_and_the_host_rejoins_at_onc
 
 
 @pytest.mark.parametrize("name", ["the primary", "a standby's shutdown", "2 nodes, strict, keeper"])
+@pytest.mark.long
 def test_reboot_pages_nobody(name):
     simulation, levels = Simulation(SCENARIOS[name]), set()
     for tenths in range(round(10 * AT), round(10 * (AT + OFF_S + 5.0)), 2):

@@ -15,11 +15,13 @@ def outcomes(version, *faults):
 
 
 @pytest.mark.parametrize("fault", [CRASH, HOST_LOSS])
+@pytest.mark.long
 def test_synchronized_slot_is_kept(fault):
     assert outcomes(170005, fault) == ["kept"]
 
 
 @pytest.mark.parametrize(("fault", "outcome"), [(CRASH, "kept"), (HOST_LOSS, "lost")])
+@pytest.mark.long
 def test_slot_is_salvaged_if_the_disk_can_be_read(fault, outcome):
     assert outcomes(160004, fault) == [outcome]
 
@@ -32,6 +34,7 @@ def test_daemon_killed_during_the_copy_still_promotes_with_the_slot(after_s):
     assert outcomes(160004, CRASH, kill) == ["kept"]
 
 
+@pytest.mark.long
 def test_slot_is_dropped_if_its_consumer_got_ahead_of_a_released_standby():
     faults = Fault(8.0, "cut from standbys", "writer", 37.0), Fault(44.9, "host lost", "writer")
     simulation = Simulation(slot_plan(plan, 170005, *faults, failovers=1, agent="honest"))

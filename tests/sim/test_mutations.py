@@ -31,6 +31,7 @@ def test_every_defect_quotes_source_text_that_exists_once():
     assert [m.name for m, file in files.items() if bool(m.test) != (file.suffix == ".sh")] == []
 
 
+@pytest.mark.long
 def test_no_defect_uses_a_name_that_its_file_lacks(tmp_path):
     """Such a defect would raise NameError, and so be detected without testing any rule."""
     for mutation in MUTATIONS:
@@ -127,6 +128,7 @@ def rerun_with(mutation, run):
 @pytest.mark.long
 @pytest.mark.timeout(LIMIT_S + 60)
 @pytest.mark.parametrize("mutation", SAMPLE, ids=lambda m: m.name)
+@pytest.mark.sampled(8)
 def test_recorded_run_detects_sampled_defect(mutation):
     run = known()[mutation.name].seed
     found = forked(lambda: rerun_with(mutation, run), LIMIT_S)

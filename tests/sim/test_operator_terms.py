@@ -123,6 +123,7 @@ def _lines_with_other_terms(texts):
 
 
 @pytest.mark.parametrize(("outage", "proof"), OUTAGES.values(), ids=OUTAGES)
+@pytest.mark.sampled(4)
 def test_messages_of_an_ordinary_outage_use_no_other_terms(outage, proof):
     simulation = Reading(outage)
     assert not simulation.run().broken

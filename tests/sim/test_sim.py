@@ -41,6 +41,7 @@ def test_at_least_half_of_the_seeds_have_the_default_settings():
 
 
 @pytest.mark.parametrize("name", [name for name, _, _ in outages()])
+@pytest.mark.long
 def test_ordinary_outage_ends_without_an_operator(name):
     assert run_plan(UNATTENDED[f"unattended: {name}"]).broken == ""
 
@@ -67,6 +68,7 @@ def test_blocked_deadline_does_not_cause_a_busy_loop():
     ],
 )
 @pytest.mark.long
+@pytest.mark.sampled(3)
 def test_rare_sequence_violates_no_invariant(seed):
     assert run(seed).broken == ""
 

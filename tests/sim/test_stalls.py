@@ -14,6 +14,7 @@ QUICK = ("stall: the disk hangs",)
     "name",
     [pytest.param(name, marks=() if name in QUICK else pytest.mark.long) for name in SCENARIOS],
 )
+@pytest.mark.sampled(8)
 def test_stall_violates_no_invariant(name):
     assert run_plan(SCENARIOS[name]).broken == ""
 
@@ -22,5 +23,6 @@ def test_stall_violates_no_invariant(name):
 @pytest.mark.parametrize(
     "seed", [6000045, 6000047], ids=["the daemon restarts", "a locked standby crashes"]
 )
+@pytest.mark.sampled(2)
 def test_stall_beside_a_second_fault_violates_no_invariant(seed):
     assert run(seed).broken == ""

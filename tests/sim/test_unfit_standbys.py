@@ -13,6 +13,7 @@ SCENARIOS = dict(unfit_standby_scenarios(plan))
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.sampled(4)
 def test_unfit_standby_serves_only_after_the_loss_of_the_only_other_host(name):
     simulation = Simulation(SCENARIOS[name])
 
@@ -24,5 +25,6 @@ def test_unfit_standby_serves_only_after_the_loss_of_the_only_other_host(name):
 
 
 @pytest.mark.parametrize("seed", range(UNFIT_SEEDS, UNFIT_SEEDS + 3))
+@pytest.mark.sampled(3)
 def test_seed_with_an_unfit_standby_breaks_no_rule(seed):
     assert run(seed).broken == ""

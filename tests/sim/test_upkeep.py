@@ -31,6 +31,7 @@ def after(*faults, failovers):
     return simulation.world
 
 
+@pytest.mark.long
 def test_idle_cluster_is_refreshed_and_its_standbys_retain_wal():
     world = after(DRIFT, BACKUP, replace(BACKUP, at=70.0), failovers=0)
     assert [host.outdated for host in world.hosts.values()] == [frozenset()] * 3
@@ -41,6 +42,7 @@ def test_idle_cluster_is_refreshed_and_its_standbys_retain_wal():
 @pytest.mark.parametrize("step", ["refresh_limit", "refresh_passfile", "retain_wal"])
 @pytest.mark.parametrize("kind", ["crash", "power loss"])
 @pytest.mark.long
+@pytest.mark.sampled(4)
 def test_primary_that_fails_during_upkeep_is_replaced_and_its_slot_inherited(step, kind):
     fault = at_step(step, kind, "the first node", 20.0)
     world = after(DRIFT, BACKUP, fault, LATER, failovers=1)

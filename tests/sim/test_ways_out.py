@@ -46,6 +46,7 @@ def test_complete_sequence_is_accepted(monkeypatch):
         ((KEEP_OFF, replace(CONFIRM, command="failoverd resume")), "failoverd is not paused"),
     ],
 )
+@pytest.mark.long
 def test_wrong_sequence_is_rejected(monkeypatch, steps, message):
     assert message in verdict(monkeypatch, steps)
 
@@ -55,6 +56,7 @@ def test_status_must_name_a_host_if_none_survives(monkeypatch):
     assert "no step names a host" in verdict(monkeypatch, (KEEP_OFF,), NAMES)
 
 
+@pytest.mark.long
 def test_failover_that_needs_no_human_must_happen_unattended(monkeypatch):
     agents = ("honest",) * 3
     assert verdict(monkeypatch, (), agents=agents) == ""
@@ -66,6 +68,7 @@ def _never_powers_off(*_):
     yield 1e9
 
 
+@pytest.mark.long
 def test_run_with_losses_repeats_the_seeds_run_until_the_first_loss():
     repaired = run_plan(plan_of(5))
     with_losses = with_host_losses(repaired.plan, repaired.event_times)

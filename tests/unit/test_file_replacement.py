@@ -137,6 +137,7 @@ def _is_write(call: ast.Call) -> bool:
     return bool(_WRITING_CALL.fullmatch(f"{owner}.{name}"))
 
 
+@pytest.mark.long
 def test_files_change_only_by_a_durable_write():
     findings = [
         (f"/{file.relative_to(PACKAGE)}:{function}", line)

@@ -79,6 +79,7 @@ def suspects(sources):
             yield name, literal.value
 
 
+@pytest.mark.long
 def test_no_message_is_searched_for_a_literal():
     """Use a code or a field instead. For the text of another program, add an exception."""
     sources = {str(file.relative_to(SOURCE)): file.read_text() for file in SOURCE.rglob("*.py")}

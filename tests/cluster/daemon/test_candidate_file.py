@@ -93,6 +93,7 @@ def test_copy_of_the_file_still_leads_other_commands_to_the_daemon(live, candida
     assert f"runs with {live}" in result.stderr
 
 
+@pytest.mark.campaign
 def test_check_of_another_file_probes_the_nodes_itself(candidate):
     output = run(candidate(), "check").stdout
     assert "checked directly from this host" in output

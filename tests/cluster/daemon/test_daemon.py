@@ -38,6 +38,7 @@ def running():
         yield Running(daemon, config, config.parent)
 
 
+@pytest.mark.long
 def test_status_shows_roles_lag_and_the_failover_candidate(running):
     shown = running.failoverd("status")
     assert shown.returncode == 0, shown.stderr
@@ -73,6 +74,7 @@ def test_status_watch_prints_each_state_change_to_a_pipe(running):
     assert watching.returncode == 0
 
 
+@pytest.mark.long
 def test_check_passes_if_a_failover_would_work(running):
     results = []
 
@@ -171,6 +173,7 @@ def test_reload_rejects_an_invalid_configuration_and_keeps_watching(running):
 
 
 @pytest.mark.long
+@pytest.mark.campaign
 def test_check_warns_about_configuration_changes_until_they_are_reloaded(running):
     text = running.config.read_text()
     document = yaml.safe_load(text)
@@ -246,6 +249,7 @@ def test_second_daemon_on_the_same_state_directory_is_refused(running):
     assert "in use by another failoverd" in second.stdout
 
 
+@pytest.mark.long
 def test_cli_without_a_daemon_names_the_socket_and_the_start_command(tmp_path):
     result = subprocess.run(
         [sys.executable, "-m", "failoverd", "--socket", str(tmp_path / "none"), "status"],
@@ -257,6 +261,7 @@ def test_cli_without_a_daemon_names_the_socket_and_the_start_command(tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.campaign
 def test_invalid_configuration_exits_with_78_and_a_hint(tmp_path):
     config = tmp_path / "config.yaml"
     config.write_text("clusters: {main: {nodes: {a: {hots: x}}}}\n")
@@ -323,6 +328,7 @@ def test_grants_are_least_privilege_for_each_version(major):
     assert ("pg_use_reserved_connections" in result.stdout) == (major >= 16)
 
 
+@pytest.mark.long
 def test_schema_command_prints_json():
     result = subprocess.run(
         [sys.executable, "-m", "failoverd", "schema"], capture_output=True, text=True, check=True

@@ -13,7 +13,7 @@ from failoverd.journal.store import Journal
 from tests.cluster.harness.servers import wait_until
 from tests.cluster.harness.waiting_commits import address_of
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.campaign
 
 SESSIONS = "select pid from pg_stat_activity where application_name = 'failoverd/main'"
 

@@ -56,6 +56,7 @@ async def test_wrong_socket_directory_is_corrected_through_the_installed_program
 
 @pytest.mark.long
 @pytest.mark.timeout(400)
+@pytest.mark.campaign
 def test_discovered_directories_survive_a_daemon_restart_while_the_server_is_down():
     with demo_pair() as (place, pair, config, port):
         document = yaml.safe_load(config.read_text())

@@ -144,6 +144,7 @@ def running():
 
 @pytest.mark.campaign
 @pytest.mark.timeout(240)
+@pytest.mark.campaign
 def test_reload_adds_changes_and_removes_clusters_without_disturbing_the_others(running):
     reload_beside_healthy_cluster(running)
     reload_during_failover(running)

@@ -14,7 +14,7 @@ from failoverd.demo import narration, postgres
 from tests.cluster.harness.demo_pair import demo_pair
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.timeout(240), pytest.mark.campaign]
 WELL = "All is well: pg1 is the primary."
 
 
@@ -58,7 +58,6 @@ def watched():
             daemon.stop()
 
 
-@pytest.mark.campaign
 def test_paused_replay_is_in_status_and_check_and_is_notified_once(watched):
     assert watched.last_line_of_check() == f"demo: {WELL}"
     postgres.sql(watched.pair.standby, "select pg_wal_replay_pause()")
@@ -96,7 +95,6 @@ def test_commit_that_waits_for_a_stalled_receiver_is_an_outage(watched):
     watched.says(WELL)
 
 
-@pytest.mark.campaign
 def test_latent_fault_is_notified_with_a_fix_that_ends_it(watched):
     signal_file = watched.pair.standby.data_dir / "standby.signal"
     signal_file.unlink()

@@ -83,6 +83,7 @@ def history_files(server):
 
 
 @pytest.mark.parametrize("cluster", TWO_MAJORS, indirect=True, ids=lambda b: str(b.major))
+@pytest.mark.sampled(2)
 async def test_old_primary_gets_all_wal_of_its_lost_successor(cluster):
     s = lose_successor(cluster, cluster.pg1)
     start_as_standby(cluster.pg1)
@@ -95,6 +96,7 @@ async def test_old_primary_gets_all_wal_of_its_lost_successor(cluster):
     assert s.switch_point() == result.end.end
 
 
+@pytest.mark.campaign
 async def test_old_primary_gets_the_keepers_wal_of_its_lost_successor(cluster, tmp_path):
     pg1, pg2 = cluster.pg1, cluster["pg2"]
     async with running_keeper(tmp_path / "keeper", tmp_path) as keeper:
@@ -118,6 +120,7 @@ async def test_old_primary_gets_the_keepers_wal_of_its_lost_successor(cluster, t
     assert s.switch_point() == kept.end
 
 
+@pytest.mark.campaign
 async def test_standby_segments_before_the_fork_gets_both_timelines_and_survives_a_restart(cluster):
     hold_back(cluster["pg3"])
     write(cluster.pg1, 20)
@@ -151,6 +154,7 @@ async def test_standby_with_another_history_of_that_timeline_gets_no_wal(cluster
 
 
 @pytest.mark.parametrize("cluster", TWO_MAJORS, indirect=True, ids=lambda b: str(b.major))
+@pytest.mark.sampled(2)
 async def test_placeholders_raise_the_timeline_and_standbys_can_follow(cluster):
     pg2, pg3 = cluster["pg2"], cluster["pg3"]
     postgres.stop(cluster.pg1)
@@ -190,6 +194,7 @@ def follow(standby, primary):
 
 
 @pytest.mark.parametrize("undo", ["thaw", "retire", "start"])
+@pytest.mark.sampled(3)
 async def test_standby_that_is_not_promoted_after_all_follows_the_returning_primary(cluster, undo):
     hold_back(cluster["pg3"])
     s, client = lose_successor(cluster, cluster["pg3"]), host_client(cluster["pg3"])
@@ -235,6 +240,7 @@ async def test_promotion_before_a_known_fork_names_that_timeline_as_its_parent(c
 
 @pytest.mark.parametrize("cluster", TWO_MAJORS, indirect=True)
 @pytest.mark.parametrize("last_statement", ["select 1;", "select pg_switch_wal();", "checkpoint;"])
+@pytest.mark.sampled(4)
 async def test_replay_position_of_a_promoted_server_is_its_fork(cluster, last_statement):
     postgres.sql(cluster.pg1, last_statement)
     catch_up(cluster["pg2"], cluster.pg1)

@@ -79,6 +79,7 @@ async def test_every_process_sharing_the_port_is_redirected(pooled):
 
 
 @pytest.mark.parametrize(("sslmode", "host"), [("prefer", "127.0.0.1"), ("verify-full", "db.test")])
+@pytest.mark.sampled(2)
 async def test_lost_name_is_replaced_by_its_address_unless_tls_needs_it(
     pooled, names, monkeypatch, work_dir, sslmode, host
 ):
@@ -159,6 +160,7 @@ async def test_transaction_is_ended_even_if_another_cluster_reloads_first(pooled
 
 
 @pytest.mark.parametrize(("mode", "force"), [("transaction", True), ("session", False)])
+@pytest.mark.sampled(2)
 async def test_pause_that_is_kept_and_then_undone_ends_no_transaction(pooled, mode, force):
     target = pooled(f"pool_mode = {mode}")
     session = await client_of(target, "begin; select 1")

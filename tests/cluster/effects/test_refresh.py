@@ -118,6 +118,7 @@ async def test_growing_backlog_neither_raises_the_limit_nor_is_cut_off(on_own_di
     await assert_limit_becomes(server, int(postgres.sql(server, backlog)) + room_mb)
 
 
+@pytest.mark.campaign
 async def test_slot_ends_in_time_although_the_tables_grow_as_fast_as_the_wal(
     installation, work_dir, running
 ):

@@ -164,6 +164,7 @@ async def test_standby_ahead_of_the_fork_point_waits_on_its_old_timeline(failed_
 
 
 @pytest.mark.parametrize("archive", ["", "cp /nowhere/%f %p"], ids=["none", "without it"])
+@pytest.mark.sampled(2)
 async def test_repoint_advises_rebuild_if_upstream_no_longer_has_the_needed_wal(
     installations, archive
 ):
@@ -278,6 +279,7 @@ async def test_new_primary_archives_pending_segments_and_reports_missing_ones(fa
     }
 
 
+@pytest.mark.campaign
 async def test_new_primary_limits_slot_wal_size_only_if_no_limit_is_set(failed_over):
     limit = "select setting::int, source from pg_settings where name = 'max_slot_wal_keep_size';"
     result = await perform(

@@ -146,6 +146,7 @@ async def test_wal_is_compressed_with_a_program_that_both_hosts_have(dead):
     assert 1024 < host.passed < result.carried_bytes / 4
 
 
+@pytest.mark.campaign
 async def test_wal_is_sent_uncompressed_without_a_common_compression_program(dead):
     s = dead["unpacked"]
     s.hosts = {name: TamperingHost(local(name), packers="none") for name in ("pg1", "unpacked")}
@@ -189,6 +190,7 @@ async def test_standby_frozen_for_another_epoch_accepts_no_wal(dead):
 
 
 @pytest.mark.parametrize("megabytes", [1, pytest.param(64, marks=pytest.mark.campaign)])
+@pytest.mark.campaign
 async def test_salvage_with_non_default_segment_size(installation, work_dir, running, megabytes):
     s = scene(with_segments_of(megabytes, installation, work_dir), work_dir, running)
     result = await lag_and_salvage(s, 3)
@@ -350,6 +352,7 @@ async def one_bit_wrong(blocks):
     ],
     ids=["cut off", "one bit wrong"],
 )
+@pytest.mark.sampled(2)
 async def test_truncated_or_corrupt_transfer_leaves_the_standby_unchanged(dead, name, tamper, why):
     s = dead[name]
     position = await s.freeze()
@@ -412,6 +415,7 @@ def wait_until_segment_removed(standby, position):
     servers.wait_until(removed, "the segment in which it stood is gone")
 
 
+@pytest.mark.campaign
 async def test_retry_skips_segments_that_the_standby_has_replayed_and_removed(
     installation, work_dir, running
 ):

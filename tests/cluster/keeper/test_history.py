@@ -32,6 +32,7 @@ def cut_wal(server, position):
 
 @pytest.mark.parametrize("behind_bytes", [0, 1000, 3 * MB])
 @pytest.mark.parametrize("switches", [1, 2])
+@pytest.mark.sampled(4)
 async def test_keeper_at_or_behind_the_fork_keeps_its_name(primary, keeper, behind_bytes, switches):
     begin = flushed(primary)
     name = await keeper.follow(primary, keep_from=begin)
@@ -54,6 +55,7 @@ async def test_keeper_at_or_behind_the_fork_keeps_its_name(primary, keeper, behi
 
 
 @pytest.mark.parametrize("is_trimmed", [False, True])
+@pytest.mark.sampled(2)
 async def test_part_of_a_record_beyond_the_fork_is_dropped(primary, keeper, is_trimmed):
     begin = write_wal(primary, 1)
     name = await keeper.follow(primary, keep_from=begin, max_bytes=3 * MB)
@@ -91,6 +93,7 @@ async def test_records_beyond_the_fork_are_set_aside_with_the_name(primary, keep
 
 
 @pytest.mark.parametrize("written_bytes", [1, 4 * MB], ids=["shorter", "longer"])
+@pytest.mark.sampled(2)
 async def test_restored_primary_makes_the_keeper_start_again(
     primary, keeper, copy_of, written_bytes
 ):
@@ -157,6 +160,7 @@ async def test_wal_of_another_cluster_is_set_aside(
 
 @pytest.mark.parametrize("has_standby", [True, False], ids=["with-keep-from", "without"])
 @pytest.mark.parametrize("pages", [0, 5])
+@pytest.mark.sampled(4)
 async def test_two_missed_promotions_in_one_segment_are_no_gap(primary, keeper, has_standby, pages):
     """With archiving, the second promotion renames the file that ends the first timeline."""
     sql(primary, "alter system set archive_mode = on")

@@ -74,6 +74,7 @@ async def test_process_ignores_the_operator_signals_and_ends_without_an_order(id
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+@pytest.mark.long
 async def test_killed_process_is_reported_and_restarted(idle, number):
     pid = idle.pid
     idle.signal(number)

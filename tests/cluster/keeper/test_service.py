@@ -83,6 +83,7 @@ async def test_keeper_keeps_its_connection_from_one_daemon_to_the_next(service, 
         await second.assert_holds(shared, begin)
 
 
+@pytest.mark.campaign
 async def test_replaced_keeper_continues_without_a_daemon_until_its_order_is_gone(service, shared):
     driver = await service.leave_following(shared, keep_from=flushed(shared))
     for replace_keeper in (
@@ -199,6 +200,7 @@ async def test_service_leaves_an_order_whose_files_it_cannot_read_to_the_daemon(
 
 
 @pytest.mark.parametrize("directory", ["wal", "copy"])
+@pytest.mark.sampled(2)
 async def test_daemon_with_another_state_dir_ends_its_former_keeper(service, shared, directory):
     first, state_dir = await service.leave_following(shared), service.work_dir / "copy"
     former = sql(shared, SENDER)

@@ -42,6 +42,7 @@ async def test_stored_wal_equals_the_primarys_from_keep_from_on(shared, keeper):
     assert {file.stat().st_mode & 0o077 for file in keeper.directory.iterdir()} == {0}
 
 
+@pytest.mark.long
 async def test_wal_that_ends_with_a_segment_switch_is_continued(shared, keeper):
     begin = write_wal(shared, 1)
     name = await keeper.follow(shared, keep_from=begin)
@@ -225,6 +226,7 @@ async def test_memory_stays_small_on_a_large_backlog(primary, keeper):
 
 @pytest.mark.long
 @pytest.mark.parametrize("binaries", servers.each_major())
+@pytest.mark.sampled(2)
 async def test_each_major_version_streams_across_a_promotion(
     binaries, installations, work_dir, running, keeper
 ):

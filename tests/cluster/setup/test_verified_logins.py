@@ -58,6 +58,7 @@ def failures(cluster, server):
     return " ".join(verified_logins.failing_logins("main", cluster, members, secrets))
 
 
+@pytest.mark.campaign
 def test_rule_that_matches_first_without_scram_is_an_obstacle(configured, primary):
     assert failures(configured(), primary) == ""
     for rule, logins in (
@@ -91,6 +92,7 @@ def behind_pooler(configured, primary, work_dir, request):
 
 
 @pytest.mark.parametrize("behind_pooler", ["plain"], indirect=True)
+@pytest.mark.campaign
 def test_console_that_wants_clear_text_delays_the_conversion(behind_pooler, primary):
     assert "admin console of pgbouncer fails" in failures(behind_pooler(), primary)
     assert failures(behind_pooler(sslmode="prefer"), primary) == ""

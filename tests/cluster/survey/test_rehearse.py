@@ -169,6 +169,7 @@ async def test_login_uses_the_environment_of_the_running_server(cluster):
     servers.start(pg3)
 
 
+@pytest.mark.sampled(2)
 async def test_login_uses_the_client_certificate_with_its_passphrase(cluster):
     pg2, pg3 = cluster["pg2"], cluster["pg3"]
     servers.install_certificate(pg2)
@@ -215,6 +216,7 @@ START_FAULTS = [
     ("file", "text", "problem"),
     [START_FAULTS[0], *(pytest.param(*case, marks=pytest.mark.long) for case in START_FAULTS[1:])],
 )
+@pytest.mark.sampled(4)
 async def test_predicted_start_failure_really_happens(cluster, file, text, problem):
     pg2 = cluster["pg2"]
     postmaster = postgres.postmaster_pid(pg2)

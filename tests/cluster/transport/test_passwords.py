@@ -27,6 +27,7 @@ PASSWORDS = {
 
 @pytest.mark.parametrize("method", ["scram-sha-256", "md5", "password"])
 @pytest.mark.parametrize("name", ["watch", "wä\"tch 'er"])
+@pytest.mark.sampled(4)
 async def test_login_succeeds_with_unusual_passwords(primary, method, name):
     hba = primary.data_dir / "pg_hba.conf"
     user = '"' + name.replace('"', '""') + '"'

@@ -71,6 +71,7 @@ async def test_user_defined_function_is_never_called(primary):
         "jit_above_cost = 0",
     ],
 )
+@pytest.mark.sampled(4)
 async def test_server_wide_settings_do_not_break_the_status_query(primary, standby, setting):
     for server in (primary, standby):
         postgres.sql(server, f"alter system set {setting}; select pg_reload_conf();")
@@ -88,6 +89,7 @@ async def test_transaction_timeout_does_not_end_a_session(primary):
     assert answer.ok, answer.look
 
 
+@pytest.mark.long
 async def test_missing_connect_privilege_is_reported_as_misconfiguration(primary):
     postgres.sql(
         primary, "create role stranger login; revoke connect on database postgres from public;"
@@ -125,6 +127,7 @@ def in_latin_1(monkeypatch, installations, work_dir, running):
 
 @pytest.mark.long
 @pytest.mark.parametrize("user", ["müller", "nobody"])
+@pytest.mark.sampled(2)
 async def test_login_error_in_latin_1_is_reported_as_misconfiguration(in_latin_1, user):
     probe = await refused(in_latin_1.port, user)
     assert probe.outcome is Outcome.MISCONFIGURED, probe

@@ -381,6 +381,7 @@ TRUSTED_HOSTS = {
 
 @needs_sshd
 @pytest.mark.parametrize(("known_hosts", "host"), TRUSTED_HOSTS.values(), ids=TRUSTED_HOSTS)
+@pytest.mark.sampled(4)
 async def test_host_that_known_hosts_trusts_is_reached(keys, connect, known_hosts, host):
     with host_with(keys, known_hosts, **host) as address:
         answer = await connect(address).call("reach", REACH, timeout_s=10)
@@ -399,6 +400,7 @@ UNTRUSTED_HOSTS = {
 
 @needs_sshd
 @pytest.mark.parametrize(("known_hosts", "signing"), UNTRUSTED_HOSTS.values(), ids=UNTRUSTED_HOSTS)
+@pytest.mark.sampled(4)
 async def test_untrusted_host_is_rejected_until_its_key_is_accepted(
     keys, connect, known_hosts, signing
 ):

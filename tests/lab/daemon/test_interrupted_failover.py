@@ -81,6 +81,7 @@ def assert_writes_continue_on(cluster, host):
     cluster.assert_nothing_lost(host, enough=100)
 
 
+@pytest.mark.campaign
 def test_cancelled_fence_removes_its_guard(lab):
     """Rule 13: every guard that a cancelled fence wrote must be removed."""
     cluster = half_fenced(lab)

@@ -79,6 +79,7 @@ def send_first_sigterm(cluster):
     assert cluster.daemon.exit_status is None
 
 
+@pytest.mark.campaign
 def test_sigterm_waits_for_failover_in_progress(lab):
     cluster = held_in_a_failover(lab)
     send_first_sigterm(cluster)
@@ -88,6 +89,7 @@ def test_sigterm_waits_for_failover_in_progress(lab):
     cluster.ledger.wait_for_node("pg2", 30)
 
 
+@pytest.mark.campaign
 def test_second_sigterm_stops_immediately_and_next_start_resumes_failover(lab):
     cluster = held_in_a_failover(lab)
     send_first_sigterm(cluster)
@@ -101,6 +103,7 @@ def test_second_sigterm_stops_immediately_and_next_start_resumes_failover(lab):
     cluster.assert_nothing_lost(cluster.pg2, enough=100)
 
 
+@pytest.mark.campaign
 def test_sighup_during_failover_applies_after_it(lab):
     cluster = held_in_a_failover(lab)
     lab.monitor.write_config([cluster.pg1, cluster.pg2], failover={"mode": "observe"})

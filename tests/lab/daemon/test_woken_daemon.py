@@ -82,6 +82,7 @@ def test_resumed_daemon_follows_failover_finished_by_another_daemon(lab, step):
         cluster.ledger.wait_for_node(writable()[0], 20)
 
 
+@pytest.mark.campaign
 def test_resumed_daemon_follows_failover_finished_by_operator(lab):
     """The suspended daemon would promote pg2, but an operator guards pg1 and promotes pg3."""
 

@@ -13,6 +13,7 @@ def probe_count(lab):
     return count or 0
 
 
+@pytest.mark.campaign
 def test_failover_waits_and_commands_are_refused_until_journal_is_writable(lab):
     cluster = QuickCluster.build(lab, synchronous=False, rate=50, prepare=small_state_directory)
     fill(cluster)

@@ -30,6 +30,7 @@ def assert_reverts_to_pg1(lab, cluster):
     assert cluster.pg1.sql("show config_file") == f"{ETC}/postgresql.conf"
 
 
+@pytest.mark.campaign
 def test_old_debian_primary_is_disabled_across_reboot(lab):
     cluster = QuickCluster.build(lab, rate=50, kind=DebianHost, nodes=DEBIAN, rejoin="manual")
     cluster.pg1.kill9_postmaster()

@@ -120,6 +120,7 @@ def assert_report_has_evidence_for_each_step(lab):
     assert "promoting" in lab.monitor.failoverd("report", "--svg").stdout
 
 
+@pytest.mark.campaign
 def test_promotion_falls_back_to_ssh_without_pg_promote_privilege(lab):
     cluster = QuickCluster.build(lab)
     cluster.pg1.sql("revoke execute on function pg_promote(boolean, integer) from failoverd")

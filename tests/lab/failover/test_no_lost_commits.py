@@ -133,6 +133,7 @@ def test_three_failovers_with_several_standbys_lose_no_commits(lab, standbys, ro
     campaign(lab, standbys, rounds)
 
 
+@pytest.mark.campaign
 def test_crash_without_salvage_loses_commits_and_reports_exact_loss(lab):
     cluster(lab, 1, salvage=False, max_data_loss="1GB")
     account, old = failover(lab, CRASH, ASYNC)

@@ -14,6 +14,7 @@ def probe_count(lab, node, kind="held"):
     return count or 0
 
 
+@pytest.mark.campaign
 def test_hung_standby_does_not_delay_probes_of_primary(lab):
     cluster = QuickCluster.build(lab, synchronous=False)
     before = probe_count(lab, "pg1"), probe_count(lab, "pg2", "fresh")

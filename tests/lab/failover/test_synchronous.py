@@ -24,6 +24,7 @@ def journaled(lab):
     return [json.loads(entry)["sentence"] for (entry,) in entries]
 
 
+@pytest.mark.campaign
 def test_lost_standby_is_removed_and_restored_and_later_crash_loses_nothing(lab):
     pg1, _, (pg3,), ledger = watched_with(
         lab, 2, synchronous_mode="managed", failover={"restart": False}

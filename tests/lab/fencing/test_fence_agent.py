@@ -30,6 +30,7 @@ def with_controller(lab, *, rung=None, **more):
 FENCING = ladder(ADDRESS)
 
 
+@pytest.mark.campaign
 def test_isolated_host_is_powered_off_before_promotion(lab):
     cluster, controller = with_controller(lab)
     replacements = {"192.0.2.111": ADDRESS, "password=...": f"password={PASSWORD}"}

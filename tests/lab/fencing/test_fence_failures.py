@@ -170,6 +170,7 @@ def test_failed_fence_blocks_with_reason_and_manual_commands(lab, name):
     )
 
 
+@pytest.mark.campaign
 def test_primary_with_full_disk_is_fenced(lab):
     """A full disk is a common cause of crashes, so the fence needs no free block or inode."""
     cluster = QuickCluster.build(lab, rate=50, prepare=data_on_a_small_disk)
@@ -184,6 +185,7 @@ def test_primary_with_full_disk_is_fenced(lab):
     assert cluster.pg1.in_recovery
 
 
+@pytest.mark.campaign
 def test_fence_works_through_become_command(lab):
     become = {"postgres": {"become": BECOME}, "ssh": {"user": UNPRIVILEGED}}
     cluster = QuickCluster.build(lab, rate=50, prepare=another_user_who_may_sudo, **become)
@@ -211,6 +213,7 @@ def test_different_cluster_in_data_directory_is_not_fenced(lab):
     assert not (cluster.pg1.data / "standby.signal").exists()
 
 
+@pytest.mark.campaign
 def test_fence_command_gets_documented_environment_and_proves_fence(lab):
     environment_file = "/var/lib/failoverd/told"
     text = f"#!/bin/sh\nenv | grep ^FAILOVERD_ | sort >{environment_file}\necho its socket is off\n"
@@ -251,6 +254,7 @@ def test_failing_fence_command_blocks_and_its_output_is_reported(lab):
     assert cluster.pg2.in_recovery
 
 
+@pytest.mark.campaign
 def test_old_primary_is_restarted_if_no_candidate_remains(lab):
     cluster = QuickCluster.build(lab, rate=50, dead_man=False)
     old_primary_takes_writes_again(lab, cluster, cluster.pg1.kill9_all)
@@ -286,6 +290,7 @@ def test_unfence_abandons_failover_without_fence_proof(lab):
 @pytest.mark.parametrize(
     "program", ["patroni", pytest.param("pacemakerd", marks=pytest.mark.campaign)]
 )
+@pytest.mark.campaign
 def test_other_failover_manager_forces_observe_mode(lab, program):
     def prepare(lab):
         lab.servers[1].run(["cp", shutil.which("sleep") or "/bin/sleep", f"/opt/{program}"])

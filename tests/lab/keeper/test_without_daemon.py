@@ -19,6 +19,7 @@ def wait_for_new_commits(cluster, after_s=1.0):
     cluster.wait_until(lambda: cluster.ledger.commits_since(since), 20, "commits continue")
 
 
+@pytest.mark.campaign
 def test_keeper_acknowledges_while_the_daemon_is_killed_paused_stopped_and_started(lab):
     cluster = InstalledCluster.build(lab, keeper=True)
     monitor, primary, (standby,) = cluster.monitor, cluster.primary, cluster.standbys

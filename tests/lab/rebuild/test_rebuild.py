@@ -38,6 +38,7 @@ APPLETS = (
 
 
 @pytest.mark.parametrize("utilities", ["gnu", pytest.param("busybox", marks=pytest.mark.campaign)])
+@pytest.mark.campaign
 def test_new_node_on_mount_points_is_copied_from_a_standby_and_rebuilt_later(lab, utilities):
     servers = pg1, pg2 = lab.pair(synchronous=False)
     for host in servers:

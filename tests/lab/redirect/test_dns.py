@@ -25,6 +25,7 @@ def by_name(lab, *, secret=SECRET, **sections):
     return coming_by(lab, Way("name", "primary.db.test"), [TARGET], prepare=prepare, **sections)
 
 
+@pytest.mark.campaign
 def test_application_using_dns_name_follows_failover(lab):
     cluster = by_name(lab)
     cluster.pg1.kill9_postmaster()

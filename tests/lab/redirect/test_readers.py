@@ -156,6 +156,7 @@ def fall_behind(standby, primary):
         pytest.param(DnsReads, marks=pytest.mark.campaign),
     ],
 )
+@pytest.mark.campaign
 def test_reads_fall_back_to_the_primary_and_leave_it_when_it_crashes(lab, kind):
     pg1, pg2 = lab.pair(synchronous=False)
     reads = kind(lab)

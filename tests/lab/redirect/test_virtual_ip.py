@@ -44,6 +44,7 @@ def has_address(host) -> bool:
     return f"inet {ADDRESS}/" in host.run_in_network(["ip", "-4", "addr", "show", "eth0"])
 
 
+@pytest.mark.campaign
 def test_application_using_virtual_ip_follows_failover(lab):
     """The client's ARP cache points at the old host until the new one announces the address."""
     cluster = through_virtual_ip(lab)

@@ -58,6 +58,7 @@ def wait_until_well(cluster):
     )
 
 
+@pytest.mark.campaign
 def test_primary_whose_units_were_purged_does_not_return_as_a_second_primary(lab):
     cluster = InstalledCluster.build(lab, defaults=True)
     old = cluster.primary

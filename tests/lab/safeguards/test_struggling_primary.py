@@ -77,6 +77,7 @@ def with_shop(lab):
         ),
     ],
 )
+@pytest.mark.campaign
 def test_locked_catalog_leaves_connections_for_applications_and_is_named(lab, vacuum, seconds):
     cluster = QuickCluster.build(lab, synchronous=False, rate=20, prepare=with_shop)
     most_sessions = healthy_sessions(cluster.pg1) + MOST_EXTRA_SESSIONS + 2

@@ -34,6 +34,7 @@ def test_crashed_primary_rejoins_automatically_without_showing_the_password(lab)
     assert all(REPLICATION_PASSWORD not in text for text in texts)
 
 
+@pytest.mark.campaign
 def test_diverged_primary_is_rewound_on_request(lab):
     cluster = planned(lab, rejoin="manual", failover={"salvage": False})
     crash_with_unreplicated_commit(cluster)

@@ -29,6 +29,7 @@ LAYOUTS = {
 ALERT_OF_A_BUSY_MACHINE = "FailoverdLoopLate"
 
 
+@pytest.mark.campaign
 def test_reboot_of_the_primarys_host_is_a_switchover_that_loses_nothing(lab):
     cluster = InstalledCluster.build(lab, defaults=True)
     reboot_primary(cluster, Shutdown.SCHEDULED_NOW)

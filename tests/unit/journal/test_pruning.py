@@ -77,6 +77,7 @@ def test_old_journal_is_upgraded_without_reading_its_history(old):
     journal.close()
 
 
+@pytest.mark.campaign
 async def test_startup_does_not_read_history(tmp_path):
     journal = Journal(tmp_path)
     story = failover()
@@ -90,6 +91,7 @@ async def test_startup_does_not_read_history(tmp_path):
     again.close()
 
 
+@pytest.mark.campaign
 async def test_oldest_records_are_pruned_in_small_steps_down_to_size_limit(tmp_path):
     journal = Journal(tmp_path)
     await keep(journal, failover())
@@ -135,6 +137,7 @@ async def test_latest_incidents_are_kept_regardless_of_size_limit(tmp_path):
     journal.close()
 
 
+@pytest.mark.campaign
 async def test_very_long_incident_keeps_its_first_and_last_records(tmp_path):
     """The journal also stays within its size limit throughout."""
     journal = Journal(tmp_path, Bounds(16 * MB))
@@ -159,6 +162,7 @@ async def test_very_long_incident_keeps_its_first_and_last_records(tmp_path):
     journal.close()
 
 
+@pytest.mark.campaign
 async def test_repeated_steps_of_blocked_cluster_are_collapsed_into_a_count(tmp_path):
     journal = Journal(tmp_path)
     story = Story().all_well().primary_dies()
@@ -298,6 +302,7 @@ asyncio.run(go_on())
 """
 
 
+@pytest.mark.campaign
 def test_reserved_space_lets_failovers_be_journaled_on_full_disk(tmp_path):
     output = in_a_file_system('mount -t tmpfs -o size=24m tmpfs "$2"', FULL, tmp_path)
     assert "No space left on device" in output

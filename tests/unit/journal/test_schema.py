@@ -99,6 +99,7 @@ def opened_from(kept: Path, directory: Path) -> Journal:
 
 
 @pytest.mark.parametrize("kept", sorted(KEPT.glob("*.sql")), ids=lambda path: path.stem)
+@pytest.mark.long
 async def test_journal_of_each_version_is_read_and_upgraded(kept, tmp_path):
     journal = opened_from(kept, tmp_path / "state")
     machine = journal.latest("main")
@@ -194,6 +195,7 @@ def with_a_page_of_nothing(data, rng):
 
 
 @pytest.mark.parametrize("damage", [cut_off, with_a_block_of_noise, with_a_page_of_nothing])
+@pytest.mark.long
 async def test_damaged_journal_returns_correct_machine_or_raises(written, tmp_path, damage):
     """It must never return a wrong machine, because the daemon would act on it."""
     whole, last = written

@@ -144,6 +144,7 @@ def test_interrupted_recycling_keeps_the_name_and_the_needed_wal(monkeypatch, pl
 
 
 @pytest.mark.parametrize("lost", [0, 2, -1, "identity", "position"])
+@pytest.mark.long
 def test_interrupted_repair_never_restores_the_old_name(monkeypatch, place, lost):
     def prepare(directory):
         fill(directory, END)

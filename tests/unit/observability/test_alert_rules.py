@@ -63,6 +63,7 @@ def test_rules_keep_the_labels_of_the_target():
     assert names == {"FailoverdLeaseLost", "failoverd:explained"}
 
 
+@pytest.mark.long
 def test_alerts_panels_and_legends_query_only_served_metrics(exposition):
     queries = [*monitored.rule_queries(), *monitored.queries()]
     queries += [f"{query} by ({label})" for query, label in monitored.legends()]

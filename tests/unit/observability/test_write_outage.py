@@ -112,6 +112,7 @@ FAULTS = {
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("situation", SITUATIONS)
 @pytest.mark.long
+@pytest.mark.sampled(4)
 def test_writes_are_down_after_15_s_without_evidence(situation, fault):
     cluster = polled(SITUATIONS[situation](), 14, *FAULTS[fault])
     assert cluster.metric("problem", kind="writes_down") == 0
@@ -129,6 +130,7 @@ def test_outage_ends_with_the_first_evidence():
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("situation", ["automatic", "manual", "paused"])
 @pytest.mark.long
+@pytest.mark.sampled(4)
 def test_outage_is_notified_once_and_within_16_s(situation, fault):
     cluster, watch, notified = SITUATIONS[situation](), VerdictWatch(), []
     for second in range(-14, 50):

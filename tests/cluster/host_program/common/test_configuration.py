@@ -75,6 +75,7 @@ LAYOUTS = (
 
 
 @pytest.mark.parametrize("layout", LAYOUTS, ids=lambda layout: layout.__name__)
+@pytest.mark.sampled(4)
 async def test_fenced_server_pauses_at_a_leftover_recovery_target(primary, layout):
     """Otherwise it would promote itself when started and become a second primary."""
     postgres.stop(primary)

@@ -49,6 +49,7 @@ async def inspect(server):
     return answer
 
 
+@pytest.mark.sampled(2)
 async def test_epoch_is_stored_on_a_full_disk_and_still_refuses_older_ones(primary, state_disk):
     host = host_client(primary)
     await inspect(primary)
@@ -72,6 +73,7 @@ async def test_epoch_in_the_link_of_an_earlier_release_is_read_and_replaced(prim
     assert file.read_text() == "10 two\n"
 
 
+@pytest.mark.sampled(2)
 async def test_full_disk_is_reported_before_its_spares_run_out(primary, state_disk):
     host, place = host_client(primary), str(state_disk.place)
 
@@ -97,6 +99,7 @@ async def test_full_disk_is_reported_before_its_spares_run_out(primary, state_di
     assert await reports() == {("", "")}
 
 
+@pytest.mark.sampled(2)
 async def test_daemon_releases_a_waiting_start_on_a_full_disk(gated, state_disk):
     postgres.stop(gated.server)
     state_disk.fill()
@@ -128,6 +131,7 @@ async def test_watcher_records_starts_and_arms_on_a_full_disk(gated, standby, st
     assert gated.watcher().phase == "none"
 
 
+@pytest.mark.sampled(2)
 async def test_gate_opens_closes_and_is_overridden_on_a_full_disk(gated, state_disk):
     states = {"open": GateState.OPEN, "open_this_boot": GateState.OPEN, "closed": GateState.CLOSED}
     for mode, state in states.items():
@@ -138,6 +142,7 @@ async def test_gate_opens_closes_and_is_overridden_on_a_full_disk(gated, state_d
     assert (gated.gate.run("--override"), gated.gate.run()) == (0, 0)
 
 
+@pytest.mark.sampled(2)
 async def test_gate_that_has_no_room_for_its_directory_lets_the_server_start(gated, state_disk):
     shutil.rmtree(state_disk.place / "gate")
     state_disk.fill()
@@ -146,6 +151,7 @@ async def test_gate_that_has_no_room_for_its_directory_lets_the_server_start(gat
     assert gated.gate.run() == 1
 
 
+@pytest.mark.sampled(2)
 async def test_primary_with_a_full_data_disk_is_fenced(data_disk, installation, running):
     primary = running(servers.start_primary(installation, data_disk.place))
     await inspect(primary)
@@ -158,6 +164,7 @@ async def test_primary_with_a_full_data_disk_is_fenced(data_disk, installation, 
     assert servers.in_recovery(primary)
 
 
+@pytest.mark.sampled(2)
 async def test_standby_with_a_full_data_disk_is_frozen_and_thawed(
     data_disk, primary, installation, running
 ):
@@ -176,6 +183,7 @@ async def test_standby_with_a_full_data_disk_is_frozen_and_thawed(
     assert (file.stat().st_mode, {"", *file.read_text().splitlines()}) == (mode, {"", *settings})
 
 
+@pytest.mark.sampled(2)
 async def test_pgbouncers_file_is_rewritten_on_a_full_disk(primary, state_disk):
     host, file = host_client(primary), state_disk.place / "databases.ini"
     assert (await host.call("databases", file=str(file), mode="read")).done

@@ -118,6 +118,7 @@ async def test_files_are_reported_during_a_slow_shutdown(installation, work_dir,
 
 
 @pytest.mark.parametrize("rows", [1, 0])
+@pytest.mark.sampled(2)
 async def test_restart_interrupts_a_slow_shutdown_only_without_unlogged_rows(
     installation, work_dir, running, rows
 ):
@@ -138,6 +139,7 @@ async def test_restart_interrupts_a_slow_shutdown_only_without_unlogged_rows(
 
 
 @pytest.mark.parametrize(("rows", "is_planned"), [(1, True), (0, True), (1, False)])
+@pytest.mark.sampled(3)
 async def test_planned_fence_interrupts_a_slow_shutdown_only_without_unlogged_rows(
     primary, tmp_path, monkeypatch, rows, is_planned
 ):
@@ -167,6 +169,7 @@ async def test_routine_probe_of_a_standby_reports_where_its_wal_begins(standby):
 @pytest.mark.parametrize("binaries", servers.each_major())
 @pytest.mark.parametrize("ending", ["shutdown", "crash after a checkpoint"])
 @pytest.mark.parametrize("change", ["select", "truncate jobs restart identity"])
+@pytest.mark.sampled(4)
 async def test_new_unlogged_sequence_works_after_a_promotion(
     installations, binaries, work_dir, running, change, ending
 ):

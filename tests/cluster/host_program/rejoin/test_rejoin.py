@@ -235,6 +235,7 @@ async def test_crashed_primary_without_extra_wal_replays_it_only_once(
 
 
 @pytest.mark.parametrize("case", ["crashed", "recovered", "archived"])
+@pytest.mark.sampled(3)
 async def test_primary_whose_last_record_lacks_its_next_segment_follows_at_once(
     installation, work_dir, running, archive, case
 ):
@@ -324,6 +325,7 @@ def saved_segments(server):
 
 
 @pytest.mark.parametrize("is_taken_over", [False, True])
+@pytest.mark.sampled(2)
 async def test_rejoin_saves_unarchived_wal_unless_the_successor_archives_it(
     installation, work_dir, running, is_taken_over
 ):
@@ -396,6 +398,7 @@ async def test_rejoin_keeps_an_archive_that_it_needs_but_cannot_try(
 
 
 @pytest.mark.parametrize("method", ["copy", "rewind"], ids=["no-archive", "archive"])
+@pytest.mark.sampled(2)
 async def test_rewind_is_skipped_if_the_wal_since_the_fork_is_nowhere(
     installation, work_dir, running, archive, method
 ):
@@ -589,6 +592,7 @@ def with_files_of_its_own(server):
 
 
 @pytest.mark.parametrize("method", ["auto", "copy"])
+@pytest.mark.sampled(2)
 async def test_rejoin_preserves_node_specific_files(pair, method):
     for server in (pair.old, pair.new):
         with_files_of_its_own(server)
@@ -740,6 +744,7 @@ PHASES = (
 
 
 @pytest.mark.parametrize(("phase", "method"), PHASES)
+@pytest.mark.campaign
 async def test_killed_rejoin_leaves_the_node_unwritable_and_can_be_resumed(pair, phase, method):
     await killed_in(pair, phase, method)
     assert not starts_read_write(pair.old)
@@ -898,6 +903,7 @@ def behind_a_link(context, server):
 
 
 @pytest.mark.parametrize("copied", [False, True])
+@pytest.mark.sampled(2)
 async def test_rejoin_of_an_already_streaming_node_finishes_without_a_restart(pair, copied):
     """This happens if a fenced primary boots with its old settings, or an operator rejoined it."""
     postgres.stop(pair.old)
@@ -1012,6 +1018,7 @@ async def test_rewind_and_start_repeat_the_services_start_despite_torn_lock_file
     assert "a secret" not in remembered.read_text()
 
 
+@pytest.mark.sampled(2)
 async def test_crash_recovery_needs_nothing_outside_the_data_directory(
     each_installation, work_dir, running
 ):

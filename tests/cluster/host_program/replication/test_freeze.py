@@ -282,6 +282,7 @@ STATES = {
 
 
 @pytest.mark.parametrize("state", STATES)
+@pytest.mark.sampled(4)
 async def test_freeze_and_thaw_work_with_stalled_replay_or_invalid_configuration(
     primary, standby, state
 ):
@@ -384,6 +385,7 @@ async def test_freeze_during_a_promotion_leaves_no_signal_file_on_the_new_primar
 
 
 @pytest.mark.parametrize("has_archive", [False, True], ids=["streamed", "archived"])
+@pytest.mark.sampled(4)
 async def test_held_standby_restarts_after_a_restore_has_begun_a_timeline(pair, has_archive):
     primary, standby = pair
     client, wal = host_client(standby), standby.data_dir / "pg_wal"

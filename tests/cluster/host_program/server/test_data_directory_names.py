@@ -13,6 +13,7 @@ from tests.cluster.harness.servers import host_client
 @pytest.mark.parametrize(
     "name", ["with blank", "o'brien", "ümlaut", "back\\slash", "$HOME", 'quo"te', "`id`"]
 )
+@pytest.mark.sampled(4)
 async def test_server_starts_and_stops_with_special_characters_in_its_path(primary, name):
     postgres.stop(primary)
     place = primary.data_dir.parent / name

@@ -209,6 +209,7 @@ async def test_checkpoint_before_a_planned_stop_waits_for_the_archiver(
 
 
 @pytest.mark.parametrize("content", ["", "\0" * 80, "torn\n", "{other_server}\n{data_dir}\n"])
+@pytest.mark.sampled(4)
 async def test_start_removes_stale_locks_from_every_socket_directory(primary, standby, content):
     second = standby.data_dir / "a, b"
     second.mkdir()

@@ -70,6 +70,7 @@ def commits(server, count):
         postgres.sql(server, f"insert into t values ({number});")
 
 
+@pytest.mark.sampled(2)
 async def test_commits_after_the_fork_are_counted_to_the_end_of_wal(diverged_each_major):
     primary, standby = diverged_each_major
     fork = await fork_of(standby)
@@ -152,6 +153,7 @@ async def test_removed_wal_makes_the_count_incomplete(diverged):
 
 
 @pytest.mark.parametrize("fate", ["zeroed", "zeroed after a crash", "partial"])
+@pytest.mark.sampled(3)
 async def test_wal_that_must_exist_but_is_not_found_makes_the_count_incomplete(diverged, fate):
     primary, _ = diverged
     commits(primary, 1)  # At its first byte, a zeroed segment looks like a preallocated one.

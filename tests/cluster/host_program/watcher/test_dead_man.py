@@ -95,6 +95,7 @@ async def test_other_role_and_older_epoch_can_neither_renew_nor_release(gated, s
 
 
 @pytest.mark.long
+@pytest.mark.campaign
 async def test_keeper_extends_only_its_own_lease_while_no_daemon_runs(gated, standby, work_dir):
     primary = gated.server
     name = (await gated.arm(standby, ttl="3000")).field("arming")
@@ -148,6 +149,7 @@ async def test_renewal_over_ssh_counts_from_its_timestamp(gated, standby):
 
 
 @pytest.mark.long
+@pytest.mark.campaign
 async def test_lease_that_is_ended_early_ignores_earlier_grants(gated, standby):
     name = (await gated.arm(standby, ttl="3000")).field("arming")
     before = uptime_cs()
@@ -192,6 +194,7 @@ async def test_expiry_stops_a_crash_recovery_that_began_before_the_guard(gated, 
 
 
 @pytest.mark.long
+@pytest.mark.sampled(2)
 async def test_witness_keeps_the_primary_running_until_it_is_frozen(pair):
     gated, standby = pair
     gated.restart_through_gate()
@@ -271,6 +274,7 @@ async def test_witness_does_not_revive_an_expired_lease(gated, standby, installa
 
 
 @pytest.mark.long
+@pytest.mark.campaign
 async def test_lease_without_renewals_is_released_after_its_marker_is_dropped(gated, standby):
     postmaster = postgres.postmaster_pid(gated.server)
     await gated.arm(standby, hold="400")
@@ -385,6 +389,7 @@ async def test_arming_that_took_too_long_releases_the_lease_it_has_unmarked(gate
 
 
 @pytest.mark.long
+@pytest.mark.campaign
 async def test_request_that_outlasts_the_ttl_arms_unless_a_later_one_has_disarmed(gated, standby):
     assert (await gated.try_to_arm(standby, sent="1")).done
     assert (await gated.host.act("dead_man_disarm")).done
@@ -405,6 +410,7 @@ async def test_frozen_or_promoted_standby_is_refused_as_a_witness(gated, standby
     assert (await gated.switch_state(), markers(standby)) == ("disarmed", [])
 
 
+@pytest.mark.long
 async def test_switch_verbs_refuse_expired_or_invalid_requests(gated):
     more = {"sent": "1", "ttl": "100", "hold": "400", "witnesses": "pg2"}
     for verb in ("dead_man_arm", "dead_man_renew", "dead_man_disarm"):

@@ -196,6 +196,7 @@ async def test_primary_is_held_unless_every_peer_answers(gated, standby, install
     assert "pg3 does not answer" in refusal(gated)
 
 
+@pytest.mark.campaign
 async def test_primary_is_held_if_its_peer_is_frozen_or_promoted(gated, standby):
     await gated.record(standby)
     postgres.stop(gated.server)
@@ -249,6 +250,7 @@ async def test_primary_is_held_if_its_peer_belongs_to_another_cluster(
 
 
 @pytest.mark.parametrize("rows", [1, 100_000])
+@pytest.mark.sampled(2)
 async def test_restored_primary_is_held_if_its_wal_ends_before_its_peers(gated, standby, rows):
     primary, image = gated.server, gated.server.directory / "image"
     await gated.record(standby)

@@ -43,6 +43,7 @@ def begin_shutdown(server, mode):
 
 @pytest.mark.parametrize("titles", ["on", "off"])
 @pytest.mark.parametrize("binaries", servers.each_major())
+@pytest.mark.sampled(4)
 async def test_shutdown_is_clean_and_acknowledges_nothing(installations, binaries, titles):
     async with watched(installations(binaries), update_process_title=titles) as gated:
         server, settings = gated.server, gated.server.data_dir / "postgresql.auto.conf"
@@ -75,6 +76,7 @@ def is_waiting(pid):
     return b" waiting for " in title
 
 
+@pytest.mark.campaign
 async def test_smart_shutdown_keeps_its_waiting_commits(installation):
     async with watched(installation) as gated:
         with session(gated.server, "insert into orders default values") as client:

@@ -50,6 +50,7 @@ def primary(primary):
 
 
 @pytest.mark.long
+@pytest.mark.campaign
 def test_checks_follow_the_role_of_each_server(primary, standby):
     assert passed(primary) == {"/primary", "/read-only", "/read-only-sync", "/health"}
     assert passed(standby) == {"/replica", "/read-only", "/async", "/health"}

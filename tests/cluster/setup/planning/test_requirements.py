@@ -73,6 +73,7 @@ def test_extension_is_searched_along_extension_control_path(primary):
         ("select lo_from_bytea(0, 'data')", True, False),
     ],
 )
+@pytest.mark.sampled(4)
 def test_default_cluster_is_recognized_by_its_objects(primary, statement, is_stopped, is_default):
     needs = read_requirements(member_of(primary))
     postgres.sql(primary, statement, database="template1")

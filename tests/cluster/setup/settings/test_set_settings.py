@@ -118,6 +118,7 @@ def test_repeat_changes_only_a_server_that_lacks_the_value(site):
     site.wait_for_value("work_mem", "7MB")
 
 
+@pytest.mark.campaign
 def test_values_are_text_and_survive_alter_system(site):
     text = "it's \\n \\ $(id) `id` \"é\" # = %s'"
     postgres.sql(site.pair.standby, """alter system set "TimeZone" = 'Asia/Tokyo'""")
@@ -181,6 +182,7 @@ def in_campaign(*values):
         in_campaign("max_connections=60 max_wal_senders=8", "no order of restarts"),
     ],
 )
+@pytest.mark.sampled(4)
 def test_harmful_change_is_refused(site, words, reason):
     assert reason in site.refusal("set", *shlex.split(words))
 
@@ -228,6 +230,7 @@ def test_node_that_cannot_write_undoes_the_change_on_the_others(site):
 
 
 @pytest.mark.parametrize("number", [in_campaign(signal.SIGINT), signal.SIGKILL])
+@pytest.mark.campaign
 def test_interrupted_command_leaves_every_node_as_it_was(site, number):
     before = site.entries()
     words = ["-m", "failoverd", "-c", site.config, "set", "--yes", "work_mem=6MB"]
@@ -242,6 +245,7 @@ def test_interrupted_command_leaves_every_node_as_it_was(site, number):
     assert site.entries() == before
 
 
+@pytest.mark.campaign
 def test_lowering_max_connections_offers_to_restart_the_primary_first(site):
     output = site.set("max_connections=40")
     assert output.startswith("Applications stay connected until the rolling restart")

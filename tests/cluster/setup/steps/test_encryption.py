@@ -87,6 +87,7 @@ INLINE = r"password='a \\ own: s3cret'"
         ("password", INLINE, ROLE),
     ],
 )
+@pytest.mark.sampled(6)
 def test_standby_verifies_and_keeps_its_role_if_that_can(
     installations, binaries, method, options, role
 ):
@@ -112,6 +113,7 @@ def test_standby_verifies_and_keeps_its_role_if_that_can(
         assert what_is_left(plan, {step.node: Shell("") for step in plan}) == []
 
 
+@pytest.mark.campaign
 def test_existing_certificate_is_used_and_an_unusable_key_leaves_ssl_off(primary):
     servers.install_certificate(primary)
     key, certificate = primary.data_dir / "server.key", primary.data_dir / "server.crt"
@@ -126,6 +128,7 @@ def test_existing_certificate_is_used_and_an_unusable_key_leaves_ssl_off(primary
     assert (sql(primary, "show ssl"), certificate.read_bytes()) == ("on", before)
 
 
+@pytest.mark.campaign
 def test_missing_certificate_of_the_distribution_is_replaced_by_an_own_one(primary):
     with (primary.data_dir / "postgresql.conf").open("a") as file:
         file.write("ssl_cert_file = '/nonexistent/cert.pem'\nssl_key_file = '/nonexistent/key'\n")
@@ -135,6 +138,7 @@ def test_missing_certificate_of_the_distribution_is_replaced_by_an_own_one(prima
     assert sql(primary, "show ssl_cert_file") == "server.crt"
 
 
+@pytest.mark.campaign
 def test_obstacles_are_an_absent_node_dormant_rules_and_an_ed25519_certificate(primary):
     def obstacles():
         return " ".join(conversion_obstacles(CLUSTER, inspected(primary)))
@@ -163,6 +167,7 @@ def test_md5_hash_of_the_known_password_is_replaced_by_scram(primary):
     assert has_password(stored, ROLE_PASSWORD)
 
 
+@pytest.mark.campaign
 def test_set_refuses_what_would_lock_failoverd_out(primary):
     assert carry_out(list(tls_steps(inspected(primary)))) == ""
     key, certificate = primary.data_dir / "ed.key", primary.data_dir / "ed.crt"

@@ -18,6 +18,7 @@ def writing(rate):
     return replace(machine, memory=replace(machine.memory, peak_wal_rate=rate))
 
 
+@pytest.mark.long
 def test_slowly_rising_wal_rate_is_not_journaled():
     peaks = [50_000.0 + faster for faster in range(0, 15_000, 50)]
     journaled = [
@@ -43,6 +44,7 @@ def test_burst_counts_fully_then_decays_within_ten_minutes():
     assert daemon.machine.memory.peak_wal_rate < peak / 1000
 
 
+@pytest.mark.long
 def test_mean_wal_rate_ignores_a_wal_switch_and_follows_a_lasting_load():
     daemon = watching().sees(healthy(HERE + 16 * MEGABYTE), streaming())
     assert daemon.machine.memory.mean_wal_rate * 300 <= 16 * MEGABYTE

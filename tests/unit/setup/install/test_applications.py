@@ -38,6 +38,7 @@ def answers(typed, *, has_responders):
 @pytest.mark.parametrize(
     ("number", "meaning"), [(1, "direct"), (2, "other"), (3, "other"), (4, "balancer")]
 )
+@pytest.mark.long
 def test_released_numbers_keep_their_meaning(number, meaning, has_responders):
     assert answers(f"{number}\ny\n", has_responders=has_responders) == [meaning, "True"]
 
