@@ -141,6 +141,8 @@ def armed_on(world: World, effect: ArmDeadMan, now: Instant) -> tuple[World, Res
 
 def disarmed(world: World, effect: DisarmDeadMan) -> tuple[World, Result]:
     server = world[effect.node]
+    if server.is_suspended:
+        return world, FAILED
     return world.having(effect.node, server.released()), DeadManDisarmed(EVIDENCE)
 
 

@@ -11,6 +11,8 @@ from tests.explore.world import EVIDENCE, FAILED, HUNG, UP, World
 
 
 def set_gate(world: World, effect: SetGate) -> tuple[World, Result]:
+    if world[effect.node].is_suspended and not effect.closed:
+        return world, FAILED
     server = world[effect.node] if effect.closed else world[effect.node].released()
     gate = GateState.CLOSED if effect.closed else GateState.OPEN
     server = replace(server, gate=gate, gate_closes_at_boot=effect.this_boot)

@@ -5,7 +5,8 @@ import pytest
 from failoverd.core.facts.dead_man import SLOW_TTL_S
 from failoverd.core.reconcile.keeper import keeper_order
 from tests.explore import node as explored_node
-from tests.explore.moves import expiries
+from tests.explore.moves import expiries, moves, replies
+from tests.explore.node import tick
 from tests.explore.scenarios import SCENARIOS
 from tests.explore.scripted_paths import ISOLATION, after, left_to_daemon
 
@@ -17,6 +18,15 @@ def test_suspended_primary_can_only_be_killed_after_the_promotion():
     assert node.world.writable() == ["pg2"]
     assert node.world["pg1"].is_suspended
     assert [what for what, _ in expiries(node)] == ["pg1 is killed after its suspension"]
+
+
+def test_request_to_disarm_does_not_continue_the_replaced_primary():
+    node = after(RETURNS, ISOLATION)
+    while not any(what.startswith("DisarmDeadMan") for what, _ in replies(node, RETURNS.policy)):
+        _, node = next(replies(node, RETURNS.policy), None) or tick(node, RETURNS.policy)
+    for name in ("pg1 is back", "DisarmDeadMan"):
+        node = next(moved for what, moved in moves(node, RETURNS.policy) if what.startswith(name))
+    assert node.world.writable() == ["pg2"]
 
 
 def test_keeper_that_stays_detached_from_a_returned_primary_is_detected(monkeypatch):

@@ -143,12 +143,14 @@ verb_record() {
 	finish 0 recorded ""
 }
 
-# Release the lease, if it is armed. After a success the watcher stops no server.
+# release_lease [VOUCHER]: release the lease, if it is armed. After a success the watcher stops no server.
+# Without a voucher, this fails while the server is suspended because its lease has ended.
+# shellcheck disable=SC2120 # only the start gate names one
 release_lease() {
 	find_lease
 	await_watcher || return 1
 	if is_armed_phase "$WATCHER_PHASE" && watcher_exists; then
-		send_event releases "$WATCHER_EPOCH" "$WATCHER_ID"
+		send_event releases "$WATCHER_EPOCH" "$WATCHER_ID" "${1-}"
 		wait_for 150 0.01 is_released
 	else
 		! read_armed || remove_files "$LEASE/armed.$ARMED_ID" 2>/dev/null || [ "$ARMED_ID $WATCHER_PHASE" = "$WATCHER_ID released" ]

@@ -201,7 +201,7 @@ handle_event() {
 	surrenders) surrender "$first" "$second" "$third" ;;
 	retains) retain "$first" "$second" "$third" ;;
 	unanimous) [ "$first $PHASE" != "$ID expired" ] || ! is_suspended || extend "$((second + WITNESS_GRANT))" ;;
-	releases) [ "$second" != "$ID" ] || [ "$first" -lt "$EPOCH" ] || ! is_armed_phase "$PHASE" || release "on request" ;;
+	releases) [ "$second" != "$ID" ] || [ "$first" -lt "$EPOCH" ] || ! may_release "$third" || release "on request" ;;
 	sample) note_sample "$first" "$second" "$third" ;;
 	unused) [ -z "$PSQL" ] || echo 'execute leave;' >&8 ;;
 	logged_in) LOGIN_AT=$first LOGIN_LSN=$second ;;
@@ -462,6 +462,13 @@ withdraw() {
 # ensures that at least one side notices the other.
 withdraw_marker() { drop_marker "$1" "$MARKER$ID" && vouches "$1" && emit unmarked "$ID"; }
 
+# may_release VOUCHER: a release lets a server continue whose lease has ended, and which may have been
+# replaced. Only an operator, or a daemon in the session in which it renews, can vouch for that.
+may_release() {
+	is_armed_phase "$PHASE" || return 1
+	[ -n "$1" ] || [ "$NOW" -lt "$DEADLINE" ] || { [ "$PHASE" = expired ] && ! is_suspended; }
+}
+
 release() {
 	close_witness_session
 	PHASE=released RELEASED=$NOW LEFTOVER=$ID LEFTOVER_ON=" $WITNESSES " CLEANED=0 SENT=$SAMPLED
@@ -500,7 +507,7 @@ must_stay() {
 disarm_by_hand() {
 	read_armed || ARMED_WITNESSES=
 	armed_slot=$MARKER$ARMED_ID witnesses=$ARMED_WITNESSES
-	release_lease || { echo "cannot disarm the dead-man switch: its watcher does not respond." >&2 && exit 1; }
+	release_lease operator || { echo "cannot disarm the dead-man switch: its watcher does not respond." >&2 && exit 1; }
 	# shellcheck disable=SC1091 # written by write_record
 	[ ! -r "$LEASE/record" ] || . "$LEASE/record"
 	for witness in $witnesses; do

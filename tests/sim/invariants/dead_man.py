@@ -51,6 +51,8 @@ class DeadManChecks:
     daemons: list[Daemon]
     since: dict[tuple[str, str, str], float] = field(default_factory=dict)
     slept: dict[NodeName, Slept] = field(default_factory=dict)
+    suspended_in: dict[NodeName, int] = field(default_factory=dict[NodeName, int])
+    """The run of each server that was only suspended when its fence was proven."""
     stood_still: dict[NodeName, float] = field(default_factory=dict)
     awake: dict[NodeName, float] = field(default_factory=dict)
     vouching_since: dict[NodeName, dict[str, float]] = field(default_factory=dict)
@@ -68,6 +70,8 @@ class DeadManChecks:
         if not server.standby_signal:
             # Without a guard or a gate, the server starts as a primary when its host boots.
             server.powered_off = True
+        if server.is_held_by_watcher:
+            self.suspended_in[server.name] = server.life
 
     def _booted_unseen(self, d: Daemon, server: Server) -> bool:
         """Return whether a host without a start gate rebooted, and the daemon has not seen that."""

@@ -186,6 +186,9 @@ class Invariants:
                 self.dead_man.counted_as_expired(d, server, excused=self._excused(server))
             case "killing" | "pausing", Host() as host:
                 self.dead_man.killing(host)
+            case "continued", Server() as server if self.promoted not in (None, server.name):
+                if server.may_commit() and not self._excused(server):
+                    self.fail(f"{server.name} is continued although {self.promoted} was promoted")
             case "acts", Act() as act:
                 self._acts(act)
             case "redirected", (Target() as target, Daemon() as d):
@@ -229,7 +232,9 @@ class Invariants:
         ]
 
     def _excused(self, server: Server) -> bool:
-        return server.by_hand or server.powered_off or self.world.lied
+        # A fence excuses a later start without a gate, but not the run that it has only suspended.
+        is_same_run = self.dead_man.suspended_in.get(server.name) == server.life
+        return server.by_hand or (server.powered_off and not is_same_run) or self.world.lied
 
     def _one_acknowledges(self, server: Server) -> None:
         other = self.promoted

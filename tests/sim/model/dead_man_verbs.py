@@ -123,6 +123,8 @@ def _disarm(world: World, host: Host, act: Act) -> Answer:
         return late
     if act.epoch < watcher.epoch:
         return Answer(STALE_EPOCH, f"epoch {act.epoch} is older than {watcher.epoch}")
+    if watcher.refuses_release:
+        return Answer(NOT_DONE, "the watcher did not confirm the release")
     world.release_lease(host, f"{act.owner} disarms it")
     return Answer(DONE)
 

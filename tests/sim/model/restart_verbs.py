@@ -20,6 +20,8 @@ def set_gate(world: World, host: Host, act: Act) -> Steps:
     if host.disk_full:
         return Answer(NOT_DONE, "the gate cannot be written")
     if act.mode != GateState.CLOSED:
+        if host.watcher is not None and host.watcher.refuses_release:
+            return Answer(NOT_DONE, "the dead-man switch could not be disarmed")
         world.release_lease(host, "the gate is opened")
     elif host.gate is not GateState.CLOSED:
         host.permit_until = None

@@ -418,6 +418,8 @@ class Watcher:
     def _continue(self) -> None:
         if self._is_suspended:
             self.host.server.is_held_by_watcher = self.host.server.stopped = False
+            if self.phase != "expired":  # Otherwise the watcher kills it in the same step.
+                self.world.happened("continued", self.host.server)
 
     def _note_refusal(self) -> None:
         now = self.world.now
@@ -468,6 +470,11 @@ class Watcher:
         self.world.server(name).marker_slots -= {lease.name}
         yield self.world.delay(name, self.host.name)
         return True
+
+    @property
+    def refuses_release(self) -> bool:
+        """Whether a request over SSH would let a server continue whose lease has ended."""
+        return self.is_armed and self._is_suspended and self.world.now >= self.deadline
 
     def release(self, why: str) -> None:
         if self.lease is None or not self.is_armed:

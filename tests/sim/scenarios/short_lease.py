@@ -36,6 +36,9 @@ def _losses(plan: Planned, every: int) -> Scenarios:
             yield f"{fault.kind} {n}", plan(
                 replace(fault, at=at), nodes=nodes, seed=n, failovers=1, by=at + 4.5
             )  # fmt: skip
+        # The daemon's request to disarm finds the old primary suspended, but not yet killed.
+        healed = replace(ISOLATED, lasts=3.7 + n * 0.03)
+        yield f"the isolation ends during the promotion {n}", plan(healed, seed=n)
     yield "the previous watcher", plan(ISOLATED, has_old_watchers=True, failovers=1)
     long_ttl = replace(default_policy(NAMES[:2]), dead_man=DeadManPolicy(12.0))
     yield "a long TTL", plan(replace(ISOLATED, lasts=30.0), policy=long_ttl, failovers=1)

@@ -112,6 +112,17 @@ async def test_server_is_suspended_at_the_deadline_and_killed_later(primary, sta
     primary.wait_until_down()
 
 
+async def test_request_to_disarm_does_not_continue_a_suspended_server(primary, standby):
+    """The daemon sends that request to an old primary, whose successor is already writable."""
+    await arm_short(primary, standby, is_frozen=True)
+    pid = postgres.postmaster_pid(primary.server)
+    wait_until(lambda: state_of(pid) == "T", "the server is suspended")
+    await primary.host.act("dead_man_disarm")
+    assert state_of(pid) in ("T", "Z", "gone")
+    primary.wait_until_down()
+    assert (await primary.host.act("dead_man_disarm")).done
+
+
 @pytest.mark.campaign
 @pytest.mark.parametrize("voucher", ["daemon", "peers"])
 async def test_late_answer_costs_only_a_pause(primary, standby, voucher):
