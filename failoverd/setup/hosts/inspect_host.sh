@@ -43,7 +43,7 @@ select json_build_object(
   'now', extract(epoch from now()),
   'daemons', (select coalesce(json_object_agg(address, last_query), '{}')
                 from (select host(client_addr), extract(epoch from max(coalesce(state_change, backend_start)))
-                        from pg_stat_activity where application_name ~ '^failoverd(/| observes/|_renews |_releases )' and client_addr is not null
+                        from pg_stat_activity where application_name ~ '^failoverd(/| observes/|_renews(_for)? |_releases )' and client_addr is not null
                        group by 1) sessions (address, last_query)),
   'slot', current_setting('primary_slot_name'),
   'replication_user', coalesce(substring(current_setting('primary_conninfo') from '(?:^| )user *= *''?([^ '']+)'), ''),

@@ -379,6 +379,6 @@ def end_sessions(member: Member, addresses: Sequence[str]) -> Step:
         f"end the sessions of the failoverd at {', '.join(addresses)}",
         "select false",
         "select pg_terminate_backend(pid) from pg_stat_activity where application_name ~"
-        " '^failoverd(/| observes/|_renews |_retains |_releases |_keeper_)'"
+        " '^failoverd(/| observes/|_renews(_for)? |_retains |_releases |_keeper_)'"
         f" and host(client_addr) in ({', '.join(map(sql_literal, addresses))}) \\g /dev/null\n",
     )
