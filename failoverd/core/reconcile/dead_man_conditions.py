@@ -28,6 +28,7 @@ from failoverd.text import size, span
 
 WATCHER_LEAVES_WITHIN_S = 3.0
 """How soon the watcher ends its session once a shutdown waits for no application."""
+HEARD_WITHIN_S = 2.0
 
 
 def standbys_to_name(
@@ -95,14 +96,23 @@ def wanted_ttl_s(machine: Machine, dead_man: DeadManPolicy) -> float:
     """Return the configured TTL, or a longer one from an overload until the primary is prompt.
 
     A long lease lasts until no earlier request to arm it can still arrive and replace a short one.
+    It also outlasts a cut from the witnesses, during which the switch could not be armed again.
     """
     arming, report = machine.dead_man, machine.primary_report
     is_slow = report.is_overloaded
     if arming is not None and arming.ttl_s == SLOW_TTL_S:
         is_settled = arming.can_prove and report.began_at - arming.since > SLOW_TTL_S
+        is_settled = is_settled and any(_hears_primary(machine, n) for n in arming.standbys)
         is_slow = is_slow or report.is_slow or report.server is None or not is_settled
     is_long = is_slow and can_lengthen_lease(machine)
     return max(dead_man.ttl_s, SLOW_TTL_S) if is_long else dead_man.ttl_s
+
+
+def _hears_primary(machine: Machine, standby: NodeName) -> bool:
+    """Return whether WAL or a keepalive has just arrived. A cut stream looks alive for a minute."""
+    server = machine.view.server(standby)
+    age_s = server and server.receiver and server.receiver.message_age_s
+    return age_s is not None and age_s < HEARD_WITHIN_S
 
 
 def too_slow_text(machine: Machine) -> str:

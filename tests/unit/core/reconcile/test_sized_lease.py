@@ -15,7 +15,7 @@ from failoverd.core.reconcile.keeper import keeper_order
 from failoverd.core.state.effects import Fence
 from failoverd.core.state.events import Observed
 from failoverd.core.state.results import StillAlive
-from tests.support.builders import PG1, WORDS, gone
+from tests.support.builders import PG1, PG2, WORDS, gone
 from tests.support.lease import fencing_cluster, leased_cluster, witness
 
 PROMISE = SyncGuarantee("pg2", frozenset({"pg2"}), in_force=True)
@@ -34,6 +34,13 @@ def after_poll(cluster, machine, **report):
     nodes = {**machine.view.nodes, PG1: replace(machine.view.report(PG1), **report)}
     machine = replace(machine, view=replace(machine.view, nodes=nodes))
     return update_dead_man(machine, Observed(machine.view), cluster.now, cluster.policy)
+
+
+def with_silent_stream(machine, seconds):
+    report = machine.view.report(PG2)
+    server = replace(report.server, receiver=replace(report.server.receiver, message_age_s=seconds))
+    nodes = {**machine.view.nodes, PG2: replace(report, server=server)}
+    return replace(machine, view=replace(machine.view, nodes=nodes))
 
 
 def test_lease_is_short_only_for_a_prompt_primary_with_the_default_ttl():
@@ -65,7 +72,10 @@ def test_overloaded_primary_keeps_a_longer_lease_until_it_is_prompt():
     assert (machine.dead_man.phase, machine.dead_man.ttl_s) == (Phase.ARMED, SLOW_TTL_S)
     machine = after_poll(cluster, machine, is_slow=False)
     assert machine.dead_man.ttl_s == SLOW_TTL_S, "an earlier request to arm may still arrive"
-    machine = after_poll(cluster, machine, began_at=machine.dead_man.since + SLOW_TTL_S + 1)
+    later = machine.dead_man.since + SLOW_TTL_S + 1
+    machine = after_poll(cluster, with_silent_stream(machine, 10.0), began_at=later)
+    assert machine.dead_man.phase is Phase.ARMED, "a new arming would fail during a cut"
+    machine = after_poll(cluster, with_silent_stream(machine, 0.0), began_at=later)
     assert (machine.dead_man.phase, machine.dead_man.ttl_s) == (Phase.ASKED, TTL_S)
 
 
