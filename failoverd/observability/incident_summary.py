@@ -106,12 +106,21 @@ def _restarts(records: TimedEntries) -> list[RestartResult]:
     return of_primary[-1:] or list(steps[-1] if steps else ())
 
 
+def _was_wholly_undone(records: TimedEntries) -> bool:
+    _, ended = _final_record(records)
+    is_over = (ended.from_state, ended.to_state) == (StateName.REVERTING, StateName.WATCHING)
+    return is_over and not ended.undo_incomplete and outcome(records) == IncidentOutcome.CANCELLED
+
+
 def summary(cluster: str, number: Number, records: TimedEntries) -> IncidentSummary:
     """Return the incident's row in `failoverd history`. Times are UTC, durations are seconds."""
     decided_at, decided = decision_record(records)
     ended_at, ended = _final_record(records)
     restarts = _restarts(records) if outcome(records) in RESTARTS else []
     own_text = " ".join(result.sentence for result in restarts) or _split_brain_text(records)
+    if not own_text and _was_wholly_undone(records) and decided.trigger != "switchover":
+        primary = old_primary_of(records)
+        own_text = f"The failover was cancelled and undone, and {primary} is still the primary."
     if ended.upgraded_to:
         own_text = f"{ended.adopted} was upgraded to PostgreSQL {ended.upgraded_to}."
     if is_fallback := outcome(records) == FALLBACK:

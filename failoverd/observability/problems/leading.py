@@ -98,6 +98,8 @@ def _state_problems(
     if isinstance(state, states.Paused):
         detail = _pause_text(machine, now, policy)
         yield Problem(Kind.PAUSED, Level.DEGRADED, "failoverd is paused.", detail=detail)
+    elif machine.paused_by is not None and plan is not None and plan.is_active:
+        yield Problem(Kind.PAUSED, Level.PENDING, "The pause begins after the restart.")
     if plan is not None and plan.step is not RollingStep.FINISHED:
         level = Level.PENDING if plan.is_active else Level.DEGRADED
         short = f"A rolling restart {'is in progress' if plan.is_active else 'has stopped'}."

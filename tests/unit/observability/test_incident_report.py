@@ -164,6 +164,7 @@ def test_cancelled_failover_reports_that_nothing_changed():
     text = report.markdown("main", 1, rows)
     assert "all changes were undone, and pg1 was not replaced" in text
     assert "a postmaster runs on pg1" in text
+    assert text.splitlines()[2].startswith("The failover was cancelled and undone, and pg1 is")
 
 
 def blocked_story():

@@ -158,6 +158,14 @@ def test_pause_begins_once_the_restarted_primary_is_back(primary, is_daemon_rest
     assert (type(daemon.state), step(daemon)) == (Paused, RollingStep.STOPPED)
 
 
+def test_status_shows_a_pause_that_waits_for_the_restart():
+    daemon = Reported(TWO)
+    for _ in range(3):
+        daemon.sees(PRIMARY, STANDBY)
+    poll_until(stopping_primary(daemon), RollingStep.RESTARTING).told(OperatorPause("bob"))
+    assert "The pause begins after the restart." in str(daemon.status()["verdict"])
+
+
 def test_status_offers_to_end_a_shutdown_that_outlasts_the_recovery_limit():
     daemon = Reported(TWO)
     for _ in range(3):
