@@ -5,30 +5,21 @@ import time
 
 import pytest
 
-from tests.lab.harness.clusters.installed import InstalledCluster
+from tests.lab.harness.clusters.installed import HAS_HOLD, InstalledCluster
 from tests.lab.harness.hosts.server import APPLICATION_ROLE
 from tests.lab.harness.operators.rolling_restart import gaps
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(600)]
 
-HAS_HOLD = "select count(*) from pg_replication_slots where slot_name ~ '^failoverd_armed_.*_held$'"
 COUNT_PGBENCH = "select count(*) from pg_stat_activity where application_name = 'pgbench'"
-FULL_GRANTS_END_S = 9
 SUSPENDED = "has vouched for it in time"
 
 
 @pytest.fixture
 def cluster(lab):
     cluster = InstalledCluster.build(lab, defaults=True)
-    wait_for_short_lease(cluster)
+    cluster.wait_for_short_lease()
     return cluster
-
-
-def wait_for_short_lease(cluster):
-    cluster.wait_until_protected()
-    for standby in cluster.standbys:
-        standby.wait_for_sql(HAS_HOLD, "1", 60)
-    time.sleep(FULL_GRANTS_END_S + random.random())
 
 
 def is_armed(cluster):
@@ -105,7 +96,7 @@ def test_restart_and_loss_of_the_daemon_do_not_pause_the_primary(lab, cluster):
     primary = cluster.primary
     local = lab.start_local_ledger(primary)
     cluster.monitor.systemctl("restart", "failoverd")
-    wait_for_short_lease(cluster)
+    cluster.wait_for_short_lease()
     cluster.power_off(cluster.monitor)
     time.sleep(15)
     assert gaps(local) == 0

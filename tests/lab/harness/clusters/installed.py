@@ -9,12 +9,15 @@ cluster.assert_never_two_primaries()
 import contextlib
 import functools
 import json
+import random
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Self
 
 import yaml
 
+from failoverd.core.facts.dead_man import SHORT_GRANT_S
 from tests.lab.harness import python_tree
 from tests.lab.harness.clusters.booted import HAS_SYNCHRONOUS_STANDBY, RECOVERY_S, BootedCluster
 from tests.lab.harness.hosts.monitor import CLUSTER, LENIENT, merged
@@ -24,6 +27,13 @@ from tests.lab.harness.lab import Lab
 from tests.lab.harness.machine import ENVIRONMENT, run
 from tests.support.waiting import NotYetError
 
+HAS_HOLD = "select count(*) from pg_replication_slots where slot_name ~ '^failoverd_armed_.*_held$'"
+IS_RENEWED_BRIEFLY = (
+    "select count(*) > 0 from pg_stat_activity"
+    f" where application_name like 'failoverd_renews_for % {SHORT_GRANT_S * 100:.0f}'"
+)
+FULL_GRANTS_END_S = 9
+"""The longest time that a witness can have granted before it was held."""
 HAS_SYNCHRONOUS_KEEPER = f"{HAS_SYNCHRONOUS_STANDBY} and application_name ~ '^failoverd_keeper_'"
 
 
@@ -136,6 +146,14 @@ class InstalledCluster(BootedCluster):
         self.setup_output = result.stdout + result.stderr
         (self.lab.directory / "setup.txt").write_text(self.setup_output)
         assert result.returncode == 0, self.setup_output
+
+    def wait_for_short_lease(self) -> None:
+        """Wait until a lost host would be replaced in the shortest time."""
+        self.wait_until_protected()
+        self.primary.wait_for_sql(IS_RENEWED_BRIEFLY, "t", 120)
+        for standby in self.standbys:
+            standby.wait_for_sql(HAS_HOLD, "1", 60)
+        time.sleep(FULL_GRANTS_END_S + random.random())
 
     def boot_empty_host(self) -> str:
         """Boot pg3, to which root on the monitor can log in, and return its address."""
