@@ -52,7 +52,7 @@ LIST_TARGETS = awk -F ':.*\#\# ' -v groups=$(1) '/^\#\#@/ { if (groups-- == 0) e
 ##@ The three levels of verification (docs/contributing.md)
 .PHONY: test ci qualify
 
-test: .venv/ready ## while working: the quick tests, including those on real PostgreSQL servers
+test: .venv/ready ## while working: the quick tests, including a failover between real PostgreSQL servers
 	$(BIN)/pytest $(AT_ONCE) -m '$(WITHOUT_ROOT) and not long' --ignore=tests/lab tests
 
 ci: .venv/ready ## before merging: everything that CI runs (root)

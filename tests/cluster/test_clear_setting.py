@@ -15,6 +15,8 @@ from tests.cluster.harness.waiting_commits import (
     sql_probe,
 )
 
+pytestmark = pytest.mark.long
+
 LONG = pytest.mark.long
 
 

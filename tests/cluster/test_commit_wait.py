@@ -13,6 +13,8 @@ from failoverd.probe.server import SqlProbe
 from failoverd.transport.postgres import SqlAddress, connect
 from tests.cluster.harness import servers
 
+pytestmark = pytest.mark.long
+
 TIMEOUT_S = 10.0
 CHECKPOINTER = "select pid from pg_stat_activity where backend_type = 'checkpointer';"
 WAITERS = "select count(*) from pg_stat_activity where wait_event = 'SyncRep';"
@@ -59,7 +61,6 @@ async def test_commits_are_not_reported_to_wait_until_the_checkpointer_reloads(
         await probe.close()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("binaries", servers.each_major())
 async def test_trial_that_no_standby_acknowledges_leaves_no_commit_waiting(installations, binaries):
     with servers.cluster(installations(binaries), synchronous_standby_names="absent") as cluster:

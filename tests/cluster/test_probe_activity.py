@@ -13,6 +13,8 @@ from failoverd.probe.server import SqlProbe
 from tests.cluster.harness import servers
 from tests.cluster.harness.waiting_commits import address_of, session, sql_probe
 
+pytestmark = pytest.mark.long
+
 TABLES = """
 create table orders (id int unique); insert into orders values (0);
 create unlogged table cache ();
@@ -47,7 +49,6 @@ def hung_wal_disk(server):
         yield
 
 
-@pytest.mark.long
 async def test_commits_that_need_no_disk_do_not_hide_a_hung_one(server):
     probe = SqlProbe(address_of(server), monotonic, lambda: None)
     traffic = (

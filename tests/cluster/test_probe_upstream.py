@@ -2,10 +2,14 @@
 
 import json
 
+import pytest
+
 from failoverd.config.conninfo import parse_conninfo
 from failoverd.demo import postgres
 from failoverd.probe.server import STATUS
 from tests.cluster.harness import servers
+
+pytestmark = pytest.mark.long
 
 CONNINFOS = (
     "user=r host='pg1' port='5433' sslmode=prefer",

@@ -2,11 +2,14 @@
 
 import json
 
+import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from failoverd.demo import postgres
 from failoverd.text import hba_rule, sql_identifier, sql_literal
+
+pytestmark = pytest.mark.long
 
 TEXT = st.text(st.characters(exclude_characters="\0", exclude_categories=["Cs"]), max_size=30)
 NAME = st.text(

@@ -11,6 +11,8 @@ from tests.cluster.harness import servers
 from tests.cluster.harness.link import link_to
 from tests.cluster.harness.waiting_commits import await_waiters, require, session, sql_probe
 
+pytestmark = pytest.mark.long
+
 INSERT = "insert into orders default values"
 NEVER_REPLIES_UNASKED = {"wal_receiver_status_interval": "1h", "wal_sender_timeout": "0"}
 IS_FLUSHED = "select replay_lsn = pg_current_wal_lsn() from pg_stat_replication"
@@ -65,7 +67,6 @@ async def test_age_of_a_wait_omits_the_earlier_transactions_of_a_procedure(clust
 
 
 @pytest.mark.parametrize("by", ["poll", "host"])
-@pytest.mark.long
 async def test_weaker_setting_releases_commits_although_the_standby_is_idle(cluster, by):
     primary, weaker = cluster.pg1, "ANY 1 (pg2, absent)"
     require(primary, "ANY 2 (pg2, absent)")

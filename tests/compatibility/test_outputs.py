@@ -6,6 +6,7 @@ import re
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
 from click.testing import CliRunner
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -109,6 +110,7 @@ def test_status_document_is_compatible(still_there, journal):
     )
 
 
+@pytest.mark.long
 def test_other_documents_are_compatible(still_there, journal):
     incidents = Incidents(journal)
     listed = incidents.listed("demo")

@@ -83,6 +83,7 @@ def test_machine_is_restored_from_old_journal(journal):
     assert isinstance(restore_machine(machine, Instant(0.0)).state, Starting)
 
 
+@pytest.mark.long
 def test_old_incidents_are_listed_reported_and_explained(journal):
     incidents = Incidents(journal)
     incidents_by_id = {
@@ -148,6 +149,7 @@ print(loads(Machine, sys.stdin.read()).memory.primary)
 """
 
 
+@pytest.mark.long
 def test_earlier_follower_reads_the_state_of_an_overloaded_primary(tmp_path):
     """Otherwise it could not take over, if leadership moved during a rolling upgrade."""
     machine = overloaded().machine

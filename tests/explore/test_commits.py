@@ -37,6 +37,7 @@ def test_rewind_of_the_only_copy_is_detected():
 
 
 @pytest.mark.parametrize("kind", ["default", "managed without a keeper"])
+@pytest.mark.long
 def test_standby_that_missed_a_fallback_is_not_promoted(kind):
     scenario = SCENARIOS[f"{kind}: a fallback, a host isolated"]
     path = "SetSynchronous of pg1", UNREPLICATED_COMMIT, ISOLATION, "pg2 boots and starts"

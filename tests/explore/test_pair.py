@@ -92,6 +92,7 @@ def test_budget_per_kind_is_capped_at_the_total():
     assert [left_id.total for left_id in left] == [1]
 
 
+@pytest.mark.long
 def test_violation_ends_the_search_and_reports_its_path(monkeypatch):
     def nobody_promotes(before, found):
         assert found.machine.promotion_requested == frozenset(), "somebody is asked to promote"

@@ -101,6 +101,7 @@ RESUME = NextStep(Action.COMMAND, "End the pause.", None, "failoverd resume")
         (instead_of(Action.BRING_BACK, RESUME), "no step names a host"),
     ],
 )
+@pytest.mark.long
 def test_broken_planner_is_detected(change, complaint):
     with pytest.raises(Broken, match=complaint):
         explored_with(change)

@@ -151,6 +151,7 @@ def server():
 @example(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 @example(b"R\xff\xff\xff\xff")
 @example(message(b"E", b"SFATAL\x00C\xff\xff\xff\x00M\xff\x00\x00"))
+@pytest.mark.long
 def test_non_postgresql_reply_is_a_failed_probe(server, said):
     server.says = said
 

@@ -130,6 +130,7 @@ def still_serves(path: Path) -> bool:
 @example(verb="pause", body={"for_s": 10**400})
 @example(verb="switchover", body={"at": float("inf")})
 @example(verb="failover", body={"accept_loss_bytes": True})
+@pytest.mark.long
 def test_command_is_encodable_or_rejected_as_bad_request(control, verb, body):
     path, target = control
     before = len(target.taken)
@@ -187,6 +188,7 @@ def test_arbitrary_body_gets_json_reply(control, verb, body, kind):
 
 @BOUNDED
 @given(st.binary(max_size=200) | st.binary(max_size=80).map(lambda b: b"GET /" + b + b"\r\n\r\n"))
+@pytest.mark.long
 def test_malformed_request_does_not_stop_the_server(control, request_bytes):
     path, _ = control
     exchange(path, request_bytes, say_no_more=True)
@@ -195,6 +197,7 @@ def test_malformed_request_does_not_stop_the_server(control, request_bytes):
 
 @BOUNDED
 @given(first=st.sampled_from(["api", "clusters", "primary", "replica"]), parts=PATHS)
+@pytest.mark.long
 def test_no_path_causes_a_server_error(control, first, parts):
     path, _ = control
     target = f"/{'/'.join([first, *parts])}".encode()

@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 INTERRUPTED_TEST = """
 import subprocess, sys, pytest
 
@@ -21,6 +23,7 @@ def test_long(lab, tmp_path_factory):
 """
 
 
+@pytest.mark.long
 def test_interrupted_test_keeps_its_directory_until_its_teardown(tmp_path):
     (tmp_path / "pytest.ini").touch()
     (tmp_path / "test_long.py").write_text(INTERRUPTED_TEST)

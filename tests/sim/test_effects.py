@@ -102,6 +102,7 @@ def test_fault_at_a_step_that_is_never_taken_fails_the_run():
     assert "never" in run_plan(plan(at_step("Promote", "crash", "writer"))).broken
 
 
+@pytest.mark.long
 def test_reported_duration_of_a_promotion_lasts_until_it_is_seen():
     story = " ".join(what for _, _, what in run_plan(plan(CRASH, promotes_in=0.07)).story)
     assert int(re.search(r"was promoted in (\d+) ms", story)[1]) >= 70
@@ -122,6 +123,7 @@ def test_quarantine_by_another_daemon_in_the_same_epoch_counts_if_complete(is_st
     assert isinstance(events["effect ends"][1], expected)
 
 
+@pytest.mark.long
 def test_unfence_is_refused_if_another_daemon_has_just_frozen_a_standby():
     scenarios = dict(effect_scenarios(plan))
     outcome = run_plan(scenarios["effects: a standby is being promoted before an unfence"])
@@ -130,6 +132,7 @@ def test_unfence_is_refused_if_another_daemon_has_just_frozen_a_standby():
 
 
 @pytest.mark.parametrize("loses_power", [False, True])
+@pytest.mark.long
 def test_unanswered_test_commit_counts_as_waiting_only_if_the_server_still_answers(loses_power):
     simulation, events = Simulation(plan()), []
     simulation.kernel.run_until(3.0)

@@ -13,6 +13,7 @@ ALONE = "followers alone reach it from 5.0 on"
 LOST = "a leader that sees nobody, and then a host is lost"
 
 
+@pytest.mark.long
 def test_primary_reached_only_by_followers_is_partitioned_and_kept():
     world = Simulation(PLANS[ALONE])
     world.kernel.run_until(14.0)
@@ -32,6 +33,7 @@ def test_follower_scenarios_violate_no_invariant():
     assert broken == []
 
 
+@pytest.mark.long
 def test_blind_leader_steps_down_and_its_successor_fails_over():
     found = run_plan(PLANS[LOST])
     assert found.broken == ""

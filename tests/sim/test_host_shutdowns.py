@@ -13,6 +13,7 @@ SCENARIOS = {name.removeprefix("shutdown: "): each for name, each in shutdown_sc
 
 
 @pytest.mark.parametrize("name", ["the primary", "a soft reboot of the primary"])
+@pytest.mark.long
 def test_shutdown_stops_writes_briefly_loses_nothing_and_the_host_rejoins_at_once(name):
     simulation = Simulation(SCENARIOS[name])
     world = simulation.world
@@ -39,10 +40,12 @@ def test_reboot_pages_nobody(name):
 
 
 @pytest.mark.parametrize("name", ["cancelled after 0.2 s", "it hangs after a stop during a pause"])
+@pytest.mark.long
 def test_unfinished_shutdown_ends_with_every_node_streaming(name):
     assert Simulation(SCENARIOS[name]).run().broken == ""
 
 
+@pytest.mark.long
 def test_host_waits_for_a_slow_handover():
     assert Simulation(SCENARIOS["a slow primary"]).run().broken == ""
 

@@ -14,6 +14,7 @@ STANDBY_REBOOTS = Fault(6.0, "power loss", "a standby", 1.0)
 @pytest.mark.parametrize(
     "earlier", [(), (DAEMON_RESTARTS,), (STANDBY_REBOOTS,)], ids=["plain", "daemon", "standby"]
 )
+@pytest.mark.long
 def test_failover_with_the_keeper_proves_that_nothing_is_lost(earlier):
     run = Simulation(image_plan(plan, "keeper", *earlier, STANDBY_CUT, HOST_LOST, failovers=1))
     assert run.run().broken == ""

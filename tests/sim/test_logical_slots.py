@@ -29,6 +29,7 @@ def test_slot_is_salvaged_if_the_disk_can_be_read(fault, outcome):
 @pytest.mark.parametrize(
     "after_s", [1.0, *(pytest.param(n / 10, marks=pytest.mark.campaign) for n in range(1, 40, 2))]
 )
+@pytest.mark.long
 def test_daemon_killed_during_the_copy_still_promotes_with_the_slot(after_s):
     kill = Fault(CRASH.at + after_s, "daemon dies", "writer", 0.1)
     assert outcomes(160004, CRASH, kill) == ["kept"]

@@ -25,6 +25,7 @@ def test_catalog_is_large_and_has_unique_names():
     assert len({m.name for m in MUTATIONS}) == len(MUTATIONS)
 
 
+@pytest.mark.long
 def test_every_defect_quotes_source_text_that_exists_once():
     files = {m: file_of(m) for m in MUTATIONS}
     assert [m.name for m, file in files.items() if file is None] == []
@@ -75,6 +76,7 @@ def test_exactly_the_undetected_defects_are_explained():
     assert [name for name, why in explained().items() if "not explained" in why] == []
 
 
+@pytest.mark.long
 def test_every_defect_was_tried():
     assert [m.name for m in MUTATIONS if m.name not in known()] == [], (
         "run python -m tests.sim.mutations.mutate --simulator --only NAME"

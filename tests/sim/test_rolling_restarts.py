@@ -12,6 +12,7 @@ from tests.sim.simulation import Simulation, run_plan
 @pytest.mark.parametrize(
     ("order", "switchovers"), [("restart", 1), ("restart in place", 0), ("reboot", 1)]
 )
+@pytest.mark.long
 def test_undisturbed_rolling_restart_restarts_every_node(order, switchovers):
     simulation = Simulation(rolling_restart_plan(plan, order, nodes=3, failovers=switchovers))
     assert simulation.run().broken == ""
@@ -20,6 +21,7 @@ def test_undisturbed_rolling_restart_restarts_every_node(order, switchovers):
 
 
 @pytest.mark.parametrize(("large", "elected"), [(False, "pg2"), (True, "pg3")])
+@pytest.mark.long
 def test_crash_after_one_standby_was_raised_promotes_the_one_that_it_can_follow(large, elected):
     simulation = Simulation(plan(Fault(5.0, "crash", "writer"), large=large, failovers=1))
     assert simulation.run().broken == ""

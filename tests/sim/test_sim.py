@@ -47,11 +47,13 @@ def test_ordinary_outage_ends_without_an_operator(name):
 
 
 @pytest.mark.parametrize("absence", ["daemon stops", "monitor loses power"])
+@pytest.mark.long
 def test_watcher_restarts_a_primary_that_crashes_without_a_daemon(absence):
     scenarios = dict(primary_lease_scenarios(plan, 1))
     assert run_plan(scenarios[f"lease: a crash after the {absence}"]).broken == ""
 
 
+@pytest.mark.long
 def test_blocked_deadline_does_not_cause_a_busy_loop():
     """In this seed a revert is due while no standby can take over."""
     found = run(452)
@@ -85,6 +87,7 @@ def test_the_same_seed_is_the_same_run():
     assert one.story == other.story
 
 
+@pytest.mark.long
 def test_violation_is_shrunk_and_printed_as_a_timeline(monkeypatch):
     """The test installs an invariant that must fail: no node is ever promoted."""
 
@@ -119,6 +122,7 @@ def test_restarted_daemon_knows_only_its_journal():
     assert daemon.machine.memory.last_alive_at is None
 
 
+@pytest.mark.long
 def test_commits_that_only_the_keeper_has_survive_the_primarys_disk():
     simulation = Simulation(keeper_plan(plan, STANDBY_CUT, DISK_LOST, failovers=1))
     simulation.kernel.run_until(DISK_LOST.at)

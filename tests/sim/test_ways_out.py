@@ -30,6 +30,7 @@ def verdict(monkeypatch, steps, lost=(PG1,), **changes):
     return run_plan(replace(plan(STANDBYS_LAG), losses=losses, trouble_ends=8.0, **changes)).broken
 
 
+@pytest.mark.long
 def test_complete_sequence_is_accepted(monkeypatch):
     assert verdict(monkeypatch, (KEEP_OFF, CONFIRM)) == ""
 

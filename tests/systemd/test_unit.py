@@ -273,6 +273,7 @@ def test_template_unit_runs_second_daemon(started):
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd-analyze here")
 @pytest.mark.parametrize("name", sorted(path.name for path in CHECKOUT.glob("systemd/*.service")))
+@pytest.mark.long
 def test_unit_passes_verify_and_security_analysis(tmp_path, name):
     unit = tmp_path / name
     text = (CHECKOUT / "systemd" / name).read_text()

@@ -33,6 +33,7 @@ def texts_in(node, field=lambda _: "{}"):
             yield from texts_in(child, field)
 
 
+@pytest.mark.long
 def test_advised_commands_and_options_exist():
     advised = [
         (path.name, name, arguments)

@@ -7,6 +7,7 @@ import shlex
 import subprocess
 from xml.etree import ElementTree as ET
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from markdown_it import MarkdownIt
@@ -21,6 +22,7 @@ AWKWARD = st.text(st.sampled_from("ab1 \\`*_~<>[](){}!&;:#'\"$/-"), max_size=12)
 @settings(max_examples=50, deadline=None, derandomize=True)
 @given(st.lists(st.text(UNICODE), min_size=5, max_size=20))
 @example(["o'brien", "$HOME", "it's $HOME", 'say "it"', "a!b 'c'", "\\", "'\\", "*", ""])
+@pytest.mark.long
 def test_shell_word_is_read_back_as_one_unchanged_word(texts):
     process = subprocess.run(
         ["sh", "-c", f"printf '%s\\0' {' '.join(map(shell_word, texts))}"],
@@ -38,6 +40,7 @@ def test_shell_word_uses_readable_quoting():
 @settings(max_examples=200, deadline=None, derandomize=True)
 @given(AWKWARD | st.text(UNICODE, max_size=20))
 @example("user <app> of __x__ `y` &lt; [a](b) ![c](d) <http://x>")
+@pytest.mark.long
 def test_markdown_renders_as_original_text(text):
     plain = " ".join(visible(text).split())
     (inline,) = MarkdownIt("commonmark").enable("strikethrough").parseInline(markdown(plain))

@@ -16,6 +16,8 @@ from tests.cluster.harness.demo_pair import demo_daemon
 from tests.support.monitored import samples
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 
 class Running:
     """A running daemon, with a way to run CLI commands against it."""
@@ -38,7 +40,6 @@ def running():
         yield Running(daemon, config, config.parent)
 
 
-@pytest.mark.long
 def test_status_shows_roles_lag_and_the_failover_candidate(running):
     shown = running.failoverd("status")
     assert shown.returncode == 0, shown.stderr
@@ -56,7 +57,6 @@ def test_status_shows_roles_lag_and_the_failover_candidate(running):
     assert document["nodes"]["pg1"]["slots"] == []
 
 
-@pytest.mark.long
 def test_status_watch_prints_each_state_change_to_a_pipe(running):
     command = [sys.executable, "-m", "failoverd", "-c", str(running.config), "status", "--watch"]
     with subprocess.Popen([*command, "--json"], stdout=subprocess.PIPE, text=True) as watching:
@@ -74,7 +74,6 @@ def test_status_watch_prints_each_state_change_to_a_pipe(running):
     assert watching.returncode == 0
 
 
-@pytest.mark.long
 def test_check_passes_if_a_failover_would_work(running):
     results = []
 
@@ -104,7 +103,6 @@ def test_readiness_and_worst_case_outage_appear_in_status_and_metrics(running):
     assert "Worst-case outage" not in running.place.joinpath("daemon.log").read_text()
 
 
-@pytest.mark.long
 def test_pause_lasts_until_resume_and_both_are_recorded_as_events(running):
     assert running.failoverd("pause", "--reason", "new switch").returncode == 0
     assert running.daemon.status()["state"] == "paused"
@@ -126,7 +124,6 @@ def test_pause_lasts_until_resume_and_both_are_recorded_as_events(running):
     assert (pause["state"], events[-1]["state"]) == ("paused", "watching")
 
 
-@pytest.mark.long
 def test_pause_with_a_duration_expires(running):
     assert running.failoverd("pause", "--for", "1s").returncode == 0
     wait_for(lambda: running.daemon.status().get("state") == "watching", "it has resumed")
@@ -147,7 +144,6 @@ def test_failover_without_a_terminal_requires_yes(running):
     assert running.daemon.status()["primary"] == "pg1"
 
 
-@pytest.mark.long
 def test_failover_to_an_unknown_node_is_refused(running):
     refused = running.failoverd("failover", "--to", "pg9", "--yes")
     assert refused.returncode == 1
@@ -160,7 +156,6 @@ def test_confirm_fenced_is_refused_if_the_primary_is_healthy(running):
     assert "pg1 is healthy" in refused.stderr
 
 
-@pytest.mark.long
 def test_reload_rejects_an_invalid_configuration_and_keeps_watching(running):
     assert running.failoverd("reload").returncode == 0
     text = running.config.read_text()
@@ -172,7 +167,6 @@ def test_reload_rejects_an_invalid_configuration_and_keeps_watching(running):
     assert running.daemon.status()["state"] == "watching"
 
 
-@pytest.mark.long
 @pytest.mark.campaign
 def test_check_warns_about_configuration_changes_until_they_are_reloaded(running):
     text = running.config.read_text()
@@ -242,14 +236,12 @@ def test_password_is_not_in_log_status_or_process_arguments(running):
     assert password.encode() not in arguments
 
 
-@pytest.mark.long
 def test_second_daemon_on_the_same_state_directory_is_refused(running):
     second = running.failoverd("run")
     assert second.returncode == 1
     assert "in use by another failoverd" in second.stdout
 
 
-@pytest.mark.long
 def test_cli_without_a_daemon_names_the_socket_and_the_start_command(tmp_path):
     result = subprocess.run(
         [sys.executable, "-m", "failoverd", "--socket", str(tmp_path / "none"), "status"],
@@ -260,7 +252,6 @@ def test_cli_without_a_daemon_names_the_socket_and_the_start_command(tmp_path):
     assert "systemctl start failoverd" in result.stderr
 
 
-@pytest.mark.long
 @pytest.mark.campaign
 def test_invalid_configuration_exits_with_78_and_a_hint(tmp_path):
     config = tmp_path / "config.yaml"
@@ -275,7 +266,6 @@ def test_invalid_configuration_exits_with_78_and_a_hint(tmp_path):
         assert "Traceback" not in result.stderr
 
 
-@pytest.mark.long
 def test_global_options_work_before_and_after_the_command(running):
     config = str(running.config)
     for arguments in (
@@ -315,7 +305,6 @@ def test_cli_does_not_import_slow_libraries_at_startup():
     assert result.stdout.strip() == "[]"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("major", [13, 15, 16, 18])
 def test_grants_are_least_privilege_for_each_version(major):
     environment = {**os.environ}
@@ -328,7 +317,6 @@ def test_grants_are_least_privilege_for_each_version(major):
     assert ("pg_use_reserved_connections" in result.stdout) == (major >= 16)
 
 
-@pytest.mark.long
 def test_schema_command_prints_json():
     result = subprocess.run(
         [sys.executable, "-m", "failoverd", "schema"], capture_output=True, text=True, check=True

@@ -17,6 +17,8 @@ from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
 from tests.cluster.harness.servers import monotonic
 
+pytestmark = pytest.mark.long
+
 EPOCH, OWNER = Epoch(7), "test.9"
 TIMEOUT_S = 20.0
 
@@ -52,7 +54,6 @@ async def prepare_promotion(primary, standby, context):
     return Promote(NodeName(standby.name), proof, frozen.frozen.position, EPOCH)
 
 
-@pytest.mark.long
 async def test_promotion_stops_when_the_leadership_is_lost(pair_of_servers):
     primary, standby = pair_of_servers
     context = replace(effect_context(primary, standby), owner=OWNER)
@@ -79,7 +80,6 @@ async def test_fence_leaves_the_server_running_when_the_leadership_is_lost(pair_
         assert not (primary.data_dir / "standby.signal").exists()
 
 
-@pytest.mark.long
 async def test_delayed_promotion_statement_expires_by_the_server_clock(
     pair_of_servers,
 ):

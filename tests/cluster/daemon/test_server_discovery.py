@@ -13,6 +13,8 @@ from tests.cluster.harness.servers import host_client
 from tests.support.releases import PREVIOUS
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 OMITTED_KEYS = ("bin_dir", "data_dir", "socket_dir")
 
 
@@ -54,7 +56,6 @@ async def test_wrong_socket_directory_is_corrected_through_the_installed_program
     assert installation.socket_dir == str(primary.socket_dir)
 
 
-@pytest.mark.long
 @pytest.mark.timeout(400)
 @pytest.mark.campaign
 def test_discovered_directories_survive_a_daemon_restart_while_the_server_is_down():

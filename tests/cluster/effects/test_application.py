@@ -14,6 +14,8 @@ from tests.cluster.harness.servers import chown_to_server_user, wait_until
 from tests.support.certificates import issue, written
 from tests.support.config_files import SHORT, write
 
+pytestmark = pytest.mark.long
+
 
 def configured(tmp_path, connection, query="select 1"):
     section = f'{{connection: "user=postgres dbname=postgres {connection}", query: "{query}"}}'

@@ -14,6 +14,8 @@ from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
 from tests.support.builders import PG1
 
+pytestmark = pytest.mark.long
+
 FENCE = Fence(PG1, StopMode.FAST, Epoch(7), attempt=1)
 """A first attempt would give a host that was never probed only half a second to answer."""
 

@@ -13,6 +13,8 @@ from failoverd.effects.perform import perform
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
 
+pytestmark = pytest.mark.long
+
 TIMELINE = "select received_tli from pg_stat_wal_receiver;"
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 REWIND_LABEL = "START WAL LOCATION: 0/3000028 (file 000000010000000000000003)\n"
@@ -49,7 +51,6 @@ async def test_nothing_is_lost_if_its_own_wal_ends_at_the_switch_point(swapped):
     assert result.loss.nothing
 
 
-@pytest.mark.long
 async def test_disk_that_may_be_from_an_image_gives_only_a_lower_bound(swapped):
     shrunken = await measured(*swapped, flushed=Lsn(switch_point(swapped[1]).bytes + 500))
     assert (shrunken.loss.lost_bytes, shrunken.loss.proven) == (500, False)
@@ -60,7 +61,6 @@ async def test_disk_that_may_be_from_an_image_gives_only_a_lower_bound(swapped):
     assert ("image" in shrunken.loss.sentence, "image" in rebooted.loss.sentence) == (True, False)
 
 
-@pytest.mark.long
 async def test_wal_of_a_rewound_node_proves_nothing(swapped):
     (swapped[0].data_dir / "backup_label.old").write_text(REWIND_LABEL)
     result = await measured(*swapped)

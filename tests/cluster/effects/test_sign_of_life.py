@@ -15,6 +15,8 @@ from failoverd.probe.node import Attention, NodeProbe
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
 
+pytestmark = pytest.mark.long
+
 
 def make_unreachable(context, name):
     """Return a context in which the node's configured port is closed."""
@@ -62,7 +64,6 @@ async def distant(port: int, one_way_s: float):
         yield relay.sockets[0].getsockname()[1]
 
 
-@pytest.mark.long
 async def test_distant_primary_is_a_sign_of_life_once_its_round_trip_is_known(primary):
     name, context = NodeName("pg1"), effect_context(primary)
     async with distant(primary.port, 0.13) as port:
@@ -88,7 +89,6 @@ def test_final_probe_of_a_very_distant_node_ends_before_the_promote_request_expi
     assert 2 * LAST_LOOK_S + allowance_s * 4 / 3 < ACT_LIFETIME_S
 
 
-@pytest.mark.long
 async def test_slow_host_that_refuses_connections_gets_more_time_to_answer(primary, monkeypatch):
     context = make_unreachable(effect_context(primary), NodeName("pg1"))
     node = context.nodes[NodeName("pg1")]

@@ -14,6 +14,8 @@ from failoverd.effects.perform import perform
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
 
+pytestmark = pytest.mark.long
+
 UNFENCE = Unfence(NodeName("pg1"), Epoch(7))
 
 

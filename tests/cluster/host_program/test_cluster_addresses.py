@@ -2,8 +2,12 @@
 
 import subprocess
 
+import pytest
+
 from failoverd.demo import postgres
 from failoverd.host_program.program import shell_text
+
+pytestmark = pytest.mark.long
 
 
 def test_daemon_is_found_by_its_sql_session(primary):

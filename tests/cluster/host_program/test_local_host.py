@@ -19,6 +19,8 @@ from tests.cluster.harness.servers import host_client
 from tests.support.descriptors import open_descriptors
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.long
+
 SHELLS = [shell for shell in ("dash", "bash", "busybox") if shutil.which(shell)]
 
 
@@ -26,7 +28,6 @@ def _shell(command, text):
     return subprocess.run(command, input=text, capture_output=True, check=False, timeout=30)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("shell", SHELLS)
 async def test_program_behaves_the_same_in_every_shell(primary, shell):
     client = host_client(primary)
@@ -101,7 +102,6 @@ def is_gone(pid):
         return True
 
 
-@pytest.mark.long
 async def test_call_times_out_and_leaves_no_process(primary, work_dir):
     client = host_client(primary)
     folder = hanging_binaries(work_dir)

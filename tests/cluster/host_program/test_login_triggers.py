@@ -10,6 +10,8 @@ from failoverd.setup.steps.steps import UNWAITED
 from tests.cluster.harness import servers
 from tests.cluster.harness.comparison import append, description_of
 
+pytestmark = pytest.mark.long
+
 TRIGGER = """
 create table public.logins (at timestamptz);
 create function public.note_login() returns event_trigger language plpgsql

@@ -6,6 +6,8 @@ from failoverd.demo import postgres
 from tests.cluster.harness import servers
 from tests.cluster.harness.servers import host_client
 
+pytestmark = pytest.mark.long
+
 SHADOWING_OBJECTS = """
 grant create on schema public to public;
 create role app login;
@@ -77,7 +79,6 @@ async def test_user_defined_functions_and_operators_are_never_called(pair):
     assert postgres.sql(primary, "select count(*) from public.called;") == "0"
 
 
-@pytest.mark.long
 async def test_database_defaults_do_not_affect_the_host_program(pair):
     primary, standby = pair
     settings = DATABASE_DEFAULTS.items()
@@ -88,7 +89,6 @@ async def test_database_defaults_do_not_affect_the_host_program(pair):
     assert answer.field("slot") == "pg3 made", answer.run.output
 
 
-@pytest.mark.long
 async def test_connection_warning_is_not_parsed_as_a_result(pair):
     primary, standby = pair
     postgres.sql(primary, COLLATION_MISMATCH)

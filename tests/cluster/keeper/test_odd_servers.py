@@ -14,6 +14,8 @@ from failoverd.keeper.control import Source
 from failoverd.keeper.protocol import encode
 from tests.support.wal import PAGE, Wal
 
+pytestmark = pytest.mark.long
+
 WAL = Wal(random.Random(1)).add(*[100] * 20)
 END = len(WAL.data)
 READY = encode(b"Z", b"I")
@@ -122,7 +124,6 @@ async def test_nothing_is_acknowledged_until_the_stored_wal_has_matched(server, 
     assert set(server.acknowledged) == {0}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("answers", [{"login": b""}, {}], ids=["login", "stream"])
 async def test_silent_server_is_left_and_tried_again(server, keeper, answers):
     server.answers = answers

@@ -21,6 +21,8 @@ import asyncio, sys
 from failoverd.keeper.control import Order
 from failoverd.transport.keeper import KeeperProcess
 
+pytestmark = pytest.mark.long
+
 async def main():
     keeper = KeeperProcess()
     keeper.order(Order(sys.argv[1] + "/wal", 1 << 30, sys.argv[1]))
@@ -47,7 +49,6 @@ async def idle(keeper):
     return keeper
 
 
-@pytest.mark.long
 async def test_process_ends_when_its_parent_is_killed(work_dir):
     parent = await asyncio.create_subprocess_exec(
         sys.executable, "-c", PARENT, work_dir, stdout=subprocess.PIPE
@@ -74,7 +75,6 @@ async def test_process_ignores_the_operator_signals_and_ends_without_an_order(id
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
-@pytest.mark.long
 async def test_killed_process_is_reported_and_restarted(idle, number):
     pid = idle.pid
     idle.signal(number)
@@ -84,7 +84,6 @@ async def test_killed_process_is_reported_and_restarted(idle, number):
     assert idle.pid != pid
 
 
-@pytest.mark.long
 async def test_hung_process_is_reported_and_replaced(idle, monkeypatch):
     monkeypatch.setattr(transport, "HUNG_S", 2 * transport.SILENT_S)
     pid = idle.pid
@@ -95,7 +94,6 @@ async def test_hung_process_is_reported_and_replaced(idle, monkeypatch):
     assert has_ended(pid)
 
 
-@pytest.mark.long
 async def test_detach_replaces_a_stopped_process_without_the_restart_delay(idle, monkeypatch):
     monkeypatch.setattr(transport, "RESTART_DELAY_S", 100)
     monkeypatch.setattr(transport, "LONGEST_RESTART_DELAY_S", 0)
@@ -120,7 +118,6 @@ async def test_detach_interrupts_a_connection_to_a_dead_host(idle):
         assert idle.pid == pid
 
 
-@pytest.mark.long
 async def test_second_keeper_waits_until_the_directory_is_free(idle, work_dir):
     async with running_keeper(idle.directory, work_dir) as second:
         second.send()

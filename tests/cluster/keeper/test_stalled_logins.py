@@ -21,8 +21,9 @@ from tests.cluster.harness.stalls import locked, most_waiting_logins, waiting_lo
 from tests.support.builders import PG1
 from tests.support.waiting import until, wait_until
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 @pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "TLS"])
 async def test_changing_orders_leave_one_login_and_streaming_resumes(primary, keeper, has_tls):
     if has_tls:

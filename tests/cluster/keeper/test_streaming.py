@@ -28,6 +28,8 @@ from tests.cluster.harness.keeper import (
     write_wal,
 )
 
+pytestmark = pytest.mark.long
+
 
 async def test_stored_wal_equals_the_primarys_from_keep_from_on(shared, keeper):
     begin = flushed(shared)
@@ -42,7 +44,6 @@ async def test_stored_wal_equals_the_primarys_from_keep_from_on(shared, keeper):
     assert {file.stat().st_mode & 0o077 for file in keeper.directory.iterdir()} == {0}
 
 
-@pytest.mark.long
 async def test_wal_that_ends_with_a_segment_switch_is_continued(shared, keeper):
     begin = write_wal(shared, 1)
     name = await keeper.follow(shared, keep_from=begin)
@@ -55,7 +56,6 @@ async def test_wal_that_ends_with_a_segment_switch_is_continued(shared, keeper):
     await keeper.assert_holds(shared, begin)
 
 
-@pytest.mark.long
 async def test_segments_before_keep_from_are_recycled(shared, keeper):
     name = await keeper.follow(shared, keep_from=flushed(shared))
     end = write_wal(shared, 20 * MB)
@@ -94,7 +94,6 @@ async def test_keeper_at_max_size_resumes_when_the_standby_catches_up(shared, ke
     assert (await keeper.assert_holds(shared, end - MB)).name == name
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_new", [False, True], ids=["while-streaming", "from-the-start"])
 async def test_keeper_on_a_full_disk_resumes_when_space_is_freed(shared, keeper, work_dir, is_new):
     with small_disk(work_dir / "disk") as disk:
@@ -124,7 +123,6 @@ async def attach_strace(pid, trace, expression):
     return tracer
 
 
-@pytest.mark.long
 async def test_sigterm_during_a_flush_leaves_no_wal_to_verify(primary, keeper, work_dir):
     await keeper.follow(primary)
     trace = work_dir / "trace"
@@ -138,7 +136,6 @@ async def test_sigterm_during_a_flush_leaves_no_wal_to_verify(primary, keeper, w
     assert "killed by SIGTERM" in after_signal
 
 
-@pytest.mark.long
 async def test_wal_is_flushed_before_it_is_acknowledged(primary, keeper, work_dir):
     wait_for_keeper(primary, await keeper.follow(primary))
     trace = work_dir / "trace"
@@ -161,7 +158,6 @@ async def test_wal_is_flushed_before_it_is_acknowledged(primary, keeper, work_di
     assert writes >= 20
 
 
-@pytest.mark.long
 async def test_kills_at_random_moments_lose_no_acknowledged_position(primary, keeper, work_dir):
     chance, begin = random.Random(44), flushed(primary)
     name = await keeper.follow(primary, keep_from=begin)
@@ -194,7 +190,6 @@ async def test_kills_at_random_moments_lose_no_acknowledged_position(primary, ke
     await keeper.assert_holds(primary, begin)
 
 
-@pytest.mark.long
 async def test_clean_shutdown_of_the_primary_is_not_delayed(primary, keeper):
     begin = flushed(primary)
     name = await keeper.follow(primary, keep_from=begin)
@@ -212,7 +207,6 @@ async def test_clean_shutdown_of_the_primary_is_not_delayed(primary, keeper):
     sql(primary, message(1))
 
 
-@pytest.mark.long
 async def test_memory_stays_small_on_a_large_backlog(primary, keeper):
     begin = flushed(primary)
     write_wal(primary, 150 * MB)
@@ -224,7 +218,6 @@ async def test_memory_stays_small_on_a_large_backlog(primary, keeper):
     assert int(re.search(r"VmHWM:\s*(\d+) kB", status)[1]) < 50_000
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("binaries", servers.each_major())
 @pytest.mark.sampled(2)
 async def test_each_major_version_streams_across_a_promotion(

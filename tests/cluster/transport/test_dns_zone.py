@@ -11,6 +11,8 @@ from failoverd.demo.postgres import free_ports
 from failoverd.transport.dns import DnsFailed, addresses, lead
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 SECRET = "c2VjcmV0LXNlY3JldC1zZWNyZXQtc2VjcmV0LXNlY3I="
 NAMED = """
 options {{ directory "{place}"; listen-on port {port} {{ 127.0.0.1; }}; listen-on-v6 {{ none; }};

@@ -14,6 +14,8 @@ AGENT = """#!/usr/bin/python3
 import sys
 sys.path.append("/usr/share/fence")
 import fencing
+
+pytestmark = pytest.mark.long
 options = fencing.process_input(["ipaddr", "login", "passwd", "no_password"])
 print([options["--username"], options["--password"]])
 """

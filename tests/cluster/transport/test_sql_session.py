@@ -16,6 +16,8 @@ from tests.cluster.harness.pooler import PROGRAM, pgbouncer
 from tests.cluster.harness.servers import monotonic
 from tests.support.waiting import NotYetError, wait_until
 
+pytestmark = pytest.mark.long
+
 LATIN_1 = "de_DE.ISO-8859-1"
 
 
@@ -60,7 +62,6 @@ async def test_user_defined_function_is_never_called(primary):
     assert not answer.row["in_recovery"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "setting",
     [
@@ -89,7 +90,6 @@ async def test_transaction_timeout_does_not_end_a_session(primary):
     assert answer.ok, answer.look
 
 
-@pytest.mark.long
 async def test_missing_connect_privilege_is_reported_as_misconfiguration(primary):
     postgres.sql(
         primary, "create role stranger login; revoke connect on database postgres from public;"
@@ -125,7 +125,6 @@ def in_latin_1(monkeypatch, installations, work_dir, running):
         return running(servers.start_primary(installation, work_dir, lc_messages=LATIN_1))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("user", ["müller", "nobody"])
 @pytest.mark.sampled(2)
 async def test_login_error_in_latin_1_is_reported_as_misconfiguration(in_latin_1, user):

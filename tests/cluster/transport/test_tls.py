@@ -18,6 +18,8 @@ from tests.support.config_files import SHORT, write
 from tests.support.descriptors import open_descriptors
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.long
+
 AUTHORITY, OTHER_AUTHORITY = issue("authority"), issue("other")
 
 
@@ -104,7 +106,6 @@ async def test_sslrootcert_is_verified_as_by_libpq(server, tmp_path):
     assert await outcome_of(unverified) is Outcome.OK
 
 
-@pytest.mark.long
 async def test_client_certificate_logs_in_and_server_is_still_verified(server, tmp_path):
     assert await outcome_of(address_of(server, tmp_path, "user: monitor")) is Outcome.MISCONFIGURED
     login = client_certificate(tmp_path, issue("monitor", AUTHORITY))
@@ -118,7 +119,6 @@ async def test_client_certificate_logs_in_and_server_is_still_verified(server, t
         assert await outcome_of(address_of(server, tmp_path, f"{login}, {sql}")) is expected, sql
 
 
-@pytest.mark.long
 async def test_rejected_client_certificate_is_never_mistaken_for_a_failing_server(server, tmp_path):
     for pair in (
         issue("monitor", AUTHORITY, days_left=-1),
@@ -129,7 +129,6 @@ async def test_rejected_client_certificate_is_never_mistaken_for_a_failing_serve
         assert {await outcome_of(address) for _ in range(20)} == {Outcome.MISCONFIGURED}
 
 
-@pytest.mark.long
 async def test_renewed_client_certificate_applies_to_the_next_connection(server, tmp_path):
     login = client_certificate(tmp_path, issue("monitor", AUTHORITY))
     address = address_of(server, tmp_path, login)

@@ -38,6 +38,7 @@ async def test_command_with_token_is_accepted_and_audited(tmp_path, authority):
 
 @pytest.mark.parametrize("token", [None, "", "wrong", TOKEN[:-1], TOKEN + "0", "é" * 40])
 @pytest.mark.parametrize("path", [RELOAD, PAUSE])
+@pytest.mark.long
 async def test_command_without_valid_token_is_rejected(tmp_path, authority, token, path):
     async with daemon(configured(tmp_path, TLS, WITH_TOKEN)) as port:
         status, answer = await port.post(path, port.trust(), token)
@@ -147,6 +148,7 @@ async def wait_for_close(port, *chunks):
 
 
 @pytest.mark.parametrize("lines", [(), (TLS,)], ids=["HTTP", "HTTPS"])
+@pytest.mark.long
 async def test_silent_or_endless_request_is_disconnected(tmp_path, authority, monkeypatch, lines):
     monkeypatch.setattr(listening, "SILENT_S", 0.5)
     monkeypatch.setattr(listening, "HANDSHAKE_S", 0.5)

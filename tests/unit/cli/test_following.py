@@ -54,6 +54,7 @@ def answer_with(monkeypatch, *answers):
     monkeypatch.setattr(context, "ask", ask)
 
 
+@pytest.mark.long
 def test_restarted_daemon_is_not_asked_for_a_result_before_it_has_resumed(obj, monkeypatch):
     settling, starting = healthy_status(state="settling"), healthy_status(state="starting")
     answer_with(monkeypatch, settling, Unreachable("gone"), starting, settling, healthy_status())
@@ -61,6 +62,7 @@ def test_restarted_daemon_is_not_asked_for_a_result_before_it_has_resumed(obj, m
 
 
 @pytest.mark.parametrize(("error", "code"), [(Unreachable("gone"), "3"), (TimedOut("hung"), "4")])
+@pytest.mark.long
 def test_command_that_loses_the_daemon_says_what_it_saw_last(obj, monkeypatch, capsys, error, code):
     last = healthy_status(sentence="pg2 has taken over.", nodes={"pg1": {"job": "rejoining"}})
     answer_with(monkeypatch, last, error)
@@ -100,6 +102,7 @@ def test_revert_is_followed_until_primary_works_or_daemon_is_blocked(state, diag
     assert was_reverted({"state": state, "diagnosis": diagnosis, "blocked": None}) is over
 
 
+@pytest.mark.long
 def test_progress_is_printed_once_although_the_daemon_retries(obj, monkeypatch, capsys):
     sentences = ("Fencing pg1.", "Blocked.", "Fencing pg1.", "Done.")
     answer_with(monkeypatch, *(healthy_status(sentence=sentence) for sentence in sentences))

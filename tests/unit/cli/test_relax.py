@@ -26,6 +26,7 @@ def asynchronous():
 
 
 @pytest.mark.parametrize("seen", [{}, {"sync": "", "sync_waiters": 3}])
+@pytest.mark.long
 def test_relax_fails_and_is_not_notified_while_commits_still_wait(seen):
     pair = without_receivers()
     result = relax(pair, "--for", "1h", has_standby=False, **seen)
@@ -42,6 +43,7 @@ def test_probe_from_before_the_command_does_not_count():
 @pytest.mark.parametrize(
     ("seen", "missing"), [({"sync": ""}, "is still ''"), ({"may_skip_wait": True}, "seen to wait")]
 )
+@pytest.mark.long
 def test_cancel_fails_and_is_not_notified_until_commits_are_synchronous(seen, missing):
     pair = asynchronous()
     result = relax(pair, "--cancel", **seen)

@@ -124,6 +124,7 @@ def loses_patience(cluster):
 
 
 @pytest.mark.parametrize("reason", BlockReason)
+@pytest.mark.long
 def test_command_shown_by_status_unblocks_the_cluster(reason):
     for scene in BLOCKED[reason]:
         cluster, typed = scene(), []

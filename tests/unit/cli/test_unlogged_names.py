@@ -16,6 +16,7 @@ ROW = {"id": 1, "outcome": "succeeded", "began": "", "awaits_names": True}
     ("job", "named_after_s", "report"),
     [("equipping", 3, "table"), ("equipping", 60, "file"), ("ok", 3, "file")],
 )
+@pytest.mark.long
 def test_report_waits_only_while_names_can_come(job, named_after_s, report, monkeypatch):
     slept = []
 

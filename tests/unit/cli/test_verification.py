@@ -16,6 +16,7 @@ HEALTHY = healthy(senders=(sender(PG2, "async"),)), streaming()
 @pytest.mark.parametrize(
     ("on", "off"), [(["pause"], ["resume"]), (["maintenance", "on"], ["maintenance", "off"])]
 )
+@pytest.mark.long
 def test_pause_and_resume_fail_until_the_dead_man_switch_has_followed(on, off):
     daemon = armed()
     result = run_command(daemon, on, lambda: daemon.sees(*HEALTHY))

@@ -65,6 +65,7 @@ def test_pgbouncer_alias_is_replaced_for_direct_logins(tmp_path):
     assert (application.login.database, application.direct_login("pg2").database) == ("shop", "a b")
 
 
+@pytest.mark.long
 def test_any_name_survives_quoting_and_any_text_is_parsed_or_refused():
     rng, pieces = random.Random(36), [*"ab '\\=,:/@?&%[]é\n", "host=", "user=", "postgres://"]
     for _ in range(3000):

@@ -252,6 +252,7 @@ def test_invalid_setting_gives_one_specific_error(tmp_path, text, expected):
          "has more than 100000 values"),
     ],
 )  # fmt: skip
+@pytest.mark.long
 def test_invalid_or_unsupported_yaml_is_reported_with_location(tmp_path, text, expected):
     errors = errors_of(tmp_path, text)
     assert any(expected in error for error in errors), errors
@@ -273,6 +274,7 @@ def test_yaml_boolean_words_are_valid_names(tmp_path):
     assert list(configuration.clusters["no"].nodes) == ["on", "int"]
 
 
+@pytest.mark.long
 def test_oversized_or_deeply_nested_file_gives_one_error(tmp_path):
     long = SHORT + "#" * (4 << 20)
     assert errors_of(tmp_path, long) == [
@@ -453,6 +455,7 @@ PLACES = [
 
 @settings(deadline=None)
 @given(ANYTHING, st.sampled_from(PLACES))
+@pytest.mark.long
 def test_arbitrary_value_loads_or_reports_errors(value, place):
     data = {"clusters": {"main": yaml.safe_load(SHORT)["clusters"]["main"]}, "daemon": {}}
     section = data

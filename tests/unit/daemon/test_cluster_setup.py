@@ -209,6 +209,7 @@ def test_status_names_setup_for_an_unconverted_cluster_and_all_is_well(configure
         ),
     ],
 )
+@pytest.mark.long
 def test_only_an_inherited_cluster_is_lenient_until_setups_marker(
     configured, tmp_path, keys, inherited, new, converted
 ):

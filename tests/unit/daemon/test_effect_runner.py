@@ -3,6 +3,8 @@
 import asyncio
 from dataclasses import replace
 
+import pytest
+
 from failoverd.core.facts.values import Epoch
 from failoverd.core.policy import StepLimits
 from failoverd.core.state.effects import Redirect
@@ -14,6 +16,7 @@ from tests.support.fake_targets import WAY, world
 from tests.support.redirect_command import own
 
 
+@pytest.mark.long
 async def test_redirect_command_may_take_longer_than_any_step_limit(tmp_path, monkeypatch):
     monkeypatch.setattr(effect_runner, "EFFECT_GRACE_S", 0.0)
     steps = ("fence_s", "promote_s", "confirm_s", "checkpoint_s", "salvage_s")

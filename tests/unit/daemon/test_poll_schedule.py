@@ -229,6 +229,7 @@ async def test_ongoing_stall_counts_as_lag(monkeypatch):
     assert lag.worst_since(4.0) == 0.0
 
 
+@pytest.mark.long
 async def test_lag_is_measured_only_while_a_probe_is_running():
     lag, loop = LoopLag(), asyncio.get_running_loop()
 

@@ -196,6 +196,7 @@ def test_results_of_one_bad_poll_are_outdated_by_the_next_good_one(fault, monkey
 @pytest.mark.parametrize(
     ("outcome", "is_probed"), [("failover", False), ("recovery", True), ("undecided", True)]
 )
+@pytest.mark.long
 async def test_round_waits_to_see_whether_a_suspicion_leads_to_a_failover(
     is_first, outcome, is_probed, monkeypatch
 ):

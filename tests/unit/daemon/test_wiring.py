@@ -36,6 +36,7 @@ def assigned_callbacks(*sources: str) -> list[str]:
     ]
 
 
+@pytest.mark.long
 def test_no_callback_is_assigned_from_outside():
     folders = PACKAGE / "daemon", PACKAGE / "observability", PACKAGE / "journal"
     sources = (path.read_text() for folder in folders for path in folder.rglob("*.py"))

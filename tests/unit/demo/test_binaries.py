@@ -65,6 +65,7 @@ def pin(directory, content):
     (directory / "pinned").write_text(f"{hashlib.sha256(content).hexdigest()}  linux-64/{FILE}\n")
 
 
+@pytest.mark.long
 def test_missing_postgresql_is_downloaded_once_with_a_message(conda_forge):
     messages = []
     installed = binaries.find(tell=messages.append)
@@ -75,6 +76,7 @@ def test_missing_postgresql_is_downloaded_once_with_a_message(conda_forge):
     assert len(messages) == 1
 
 
+@pytest.mark.long
 def test_package_with_wrong_checksum_is_not_installed(conda_forge, tmp_path):
     pin(tmp_path, b"another one")
     with pytest.raises(PostgresFailed, match=r"(?s)hash.*Install your.*--postgres DIR"):
@@ -82,6 +84,7 @@ def test_package_with_wrong_checksum_is_not_installed(conda_forge, tmp_path):
     assert not list((tmp_path / "cache").glob("*/bin/postgres"))
 
 
+@pytest.mark.long
 def test_installed_postgresql_is_preferred(conda_forge, monkeypatch, tmp_path):
     own = Binaries(tmp_path, "13.1")
     monkeypatch.setattr(binaries, "of_this_machine", lambda: (own,))

@@ -46,6 +46,7 @@ def output(data, *command):
         ("gzip", "sha256sum"),
     ],
 )
+@pytest.mark.long
 async def test_each_piece_is_followed_by_its_checksum(reader, packer, checksum):
     assert packer in reader.wal_on_disk(Epoch(1)).packers
     unpacked = output(await sent(reader, packer), packer.removesuffix("_crc"), "-dc")

@@ -51,6 +51,7 @@ def test_reply_is_classified(line, outcome):
 
 @settings(max_examples=100, deadline=None, derandomize=True)
 @given(st.lists(st.tuples(st.sampled_from(["", "0 ", "0 2 ", "1 0 "]), st.text()).map("".join)))
+@pytest.mark.long
 def test_arbitrary_reply_is_never_a_successful_login(lines):
     result = trials(*lines)
     assert result is None or result[0].outcome is not LoginOutcome.OK

@@ -1,5 +1,7 @@
 """How the replies and errors of a promotion request are interpreted."""
 
+import pytest
+
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ClusterView, Look, Outcome
 from failoverd.core.facts.evidence import CommandRun
@@ -61,6 +63,7 @@ async def test_recovery_ending_just_before_request_counts_as_promoted():
     assert isinstance(await asked(Session(OVER, "primary")), Promoted)
 
 
+@pytest.mark.long
 async def test_not_in_recovery_error_from_standby_is_a_failure():
     assert isinstance(await asked(Session(OVER, "standby")), EffectFailed)
 
@@ -117,6 +120,7 @@ async def test_lost_reply_from_host_leaves_promotion_outcome_unknown():
         assert result.reason == "no_answer"
 
 
+@pytest.mark.long
 async def test_later_refusal_by_host_leaves_promotion_pending():
     result = await asked(Session(MAY_NOT, "standby"), ScriptedHost(ASKED, REFUSED))
     assert isinstance(result, EffectFailed)

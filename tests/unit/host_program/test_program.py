@@ -158,6 +158,7 @@ def defined(text):
     return set(re.findall(r"^([a-z]\w*)\(\)", text, re.MULTILINE))
 
 
+@pytest.mark.long
 def test_trimmed_program_defines_every_function_its_verb_calls():
     all_functions = defined(source())
     for verb in verbs():

@@ -46,6 +46,7 @@ def ask(verb, **arguments):
 
 
 @pytest.mark.parametrize("stand_in", ["", BUSYBOX_FLOCK], ids=["util-linux", "busybox"])
+@pytest.mark.long
 def test_lock_is_taken_only_when_it_is_free(tmp_path, stand_in):
     script = f"{stand_in}\nexec 9<{tmp_path}/lock; lock_within 1 9"
     with (tmp_path / "lock").open("w") as holder:
@@ -55,6 +56,7 @@ def test_lock_is_taken_only_when_it_is_free(tmp_path, stand_in):
 
 
 @pytest.mark.parametrize("status", [125, 143], ids=["uutils", "busybox"])
+@pytest.mark.long
 def test_nonstandard_status_of_timeout_counts_only_after_the_time_limit(tmp_path, status):
     path = replaced(tmp_path, timeout=f'{TIMEOUT} "$@"; exit {status}')
     assert run(f"{path}; portable_timeout -k 1 0.3 sleep 60").returncode == 124
@@ -62,6 +64,7 @@ def test_nonstandard_status_of_timeout_counts_only_after_the_time_limit(tmp_path
 
 
 @needs_busybox
+@pytest.mark.long
 def test_busybox_timeout_reports_a_timeout_and_does_not_keep_the_lock(tmp_path):
     (tmp_path / "timeout").symlink_to(BUSYBOX)
     path = replaced(tmp_path)

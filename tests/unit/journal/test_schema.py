@@ -151,6 +151,7 @@ def test_every_schema_version_has_a_fixture():
 
 
 @pytest.mark.parametrize("kept", sorted(KEPT.glob("*.sql")), ids=lambda path: path.stem)
+@pytest.mark.long
 def test_machine_is_restored_from_journal_of_each_version(kept, tmp_path):
     journal = opened_from(kept, tmp_path / "state")
     left = {cluster: journal.latest(cluster) for cluster in STORIES}
@@ -294,6 +295,7 @@ except JournalError as error:
 """
 
 
+@pytest.mark.long
 def test_append_fails_on_full_disk_and_succeeds_once_space_is_freed(tmp_path):
     output = in_a_file_system(
         'mount -t tmpfs -o size=2m tmpfs "$2" && head -c 1m /dev/zero >"$2/ballast"', FILL, tmp_path
@@ -303,12 +305,14 @@ def test_append_fails_on_full_disk_and_succeeds_once_space_is_freed(tmp_path):
     assert output.endswith("goes on\n")
 
 
+@pytest.mark.long
 def test_journal_that_a_full_disk_keeps_from_being_read_is_not_called_corrupt(tmp_path):
     output = in_a_file_system('mount -t tmpfs -o size=2m tmpfs "$2"', READ_WHEN_FULL, tmp_path)
     assert "cannot be read" in output
     assert "aside" not in output
 
 
+@pytest.mark.long
 def test_read_only_state_directory_is_reported_at_startup(tmp_path):
     (tmp_path / "state").mkdir()
     output = in_a_file_system(

@@ -131,6 +131,7 @@ async def test_appended_records_are_committed_on_return(journal):
     assert count == len(story.entries)
 
 
+@pytest.mark.long
 async def test_append_fails_while_database_is_locked(journal):
     story = Story().all_well()
     other = sqlite3.connect(journal.path, isolation_level=None)
@@ -170,6 +171,7 @@ def one_each(clusters):
     return [replace(record, cluster=f"c{number}") for number in range(clusters)]
 
 
+@pytest.mark.long
 async def test_concurrent_appends_are_batched_into_few_transactions(journal, monkeypatch):
     monkeypatch.setattr(journal_module, "DEADLINE_S", 60.0)  # This tests batching, not speed.
     statements = []
@@ -206,6 +208,7 @@ async def test_unencodable_record_does_not_fail_the_rest_of_its_batch(journal):
     assert tuple(sorted(journal._machines)) == ("c0", "c2")
 
 
+@pytest.mark.long
 async def test_failed_transaction_fails_every_append_in_its_batch(journal):
     other = sqlite3.connect(journal.path, isolation_level=None)
     other.execute("BEGIN EXCLUSIVE")

@@ -156,6 +156,7 @@ WALS = st.builds(KeptWal, TEXT, TEXT, st.integers(1, 9), LSNS, LSNS, LSNS)
 
 @SEEDED
 @given(st.builds(control.Order, TEXT, POSITIONS, TEXT, st.none() | SOURCES, st.none() | POSITIONS))
+@pytest.mark.long
 def test_order_is_one_line_that_decodes_to_itself(order):
     (line,) = control.encode_order(order).splitlines()
     assert control.decode_order(line) == order

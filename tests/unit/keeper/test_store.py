@@ -116,6 +116,7 @@ def test_interrupted_timeline_switch_keeps_the_name_and_all_records(monkeypatch,
 
 
 @pytest.mark.parametrize("is_abandoned", [False, True])
+@pytest.mark.long
 def test_interrupted_setting_aside_keeps_the_wal_somewhere(monkeypatch, place, is_abandoned):
     layout, wal = promoted(WAL.records[15][2])
     action = Store.abandon if is_abandoned else lambda store: follow(store, layout, wal)

@@ -205,6 +205,7 @@ def test_warning_does_not_wait_for_the_row_of_a_lost_standby_to_go(pair):
         (promoted_by_hand(), 3, "3 commits"),
     ],
 )
+@pytest.mark.long
 async def test_waiting_commits_of_a_split_brain_are_not_lost(
     pair, history, promoted, commits, lost
 ):
@@ -214,6 +215,7 @@ async def test_waiting_commits_of_a_split_brain_are_not_lost(
 
 
 @pytest.mark.parametrize("is_split_over", [False, True])
+@pytest.mark.long
 async def test_commits_of_the_node_that_was_kept_are_not_lost(pair, history, is_split_over):
     pair.keeps_seeing(SERVING, promoted_by_hand()).counted(PG2, PG1, timeline=2)
     if is_split_over:
@@ -296,6 +298,7 @@ def test_outage_goes_on_while_a_promoted_node_cannot_commit_and_after_its_fence(
     assert pair.keeps_seeing(dead(), dead(), polls=3).status["writes_down_s"] >= 22
 
 
+@pytest.mark.long
 async def test_second_incident_includes_the_outage_that_the_first_did_not_end(pair, history):
     refused_adoption(pair, 40).told(events.OperatorAdopts("ann", PG2)).sees(dead(), WAITING)
     pair.keeps_seeing(dead(), dead(), polls=9)

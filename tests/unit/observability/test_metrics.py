@@ -148,6 +148,7 @@ def test_failover_duration_starts_at_first_failed_probe():
 @pytest.mark.parametrize(
     "step", ["detect", "fence", "elect", "salvage", "promote", "confirm", "redirect"]
 )
+@pytest.mark.long
 def test_each_failover_step_is_timed(step):
     metrics = told(failover())
     assert value(metrics, "failoverd_step_duration_seconds_count", step=step) == 1

@@ -186,6 +186,7 @@ async def test_primary_that_comes_back_by_itself_has_an_outage(tmp_path):
 )
 @pytest.mark.parametrize("rounds", [2, 8])
 @pytest.mark.parametrize("unseen", ["start", "middle", "end"])
+@pytest.mark.long
 async def test_time_out_of_sight_counts_only_toward_the_maximum(witness, rounds, unseen, tmp_path):
     cluster = crashed(reported(NO_RESTARTS, GateState.NONE), unseen != "start")
     for _ in range(rounds):
@@ -201,6 +202,7 @@ async def test_time_out_of_sight_counts_only_toward_the_maximum(witness, rounds,
 
 @pytest.mark.parametrize("has_fired", [False, True])
 @pytest.mark.parametrize("is_replaced", [False, True])
+@pytest.mark.long
 async def test_minimum_begins_when_an_unreachable_primary_is_seen_down(
     has_fired, is_replaced, tmp_path
 ):
@@ -407,6 +409,7 @@ async def test_outage_that_unfence_ends_is_listed(situation, row, tmp_path):
 @pytest.mark.parametrize(
     "situation", ["suspected", "refused", "paused", "fencing", "away", "split"]
 )
+@pytest.mark.long
 async def test_promotion_by_hand_is_listed_once_and_has_a_report(situation, tmp_path):
     if situation in ("away", "split"):
         cluster = reported(NO_RESTARTS, GateState.NONE).restarted(away_s=60)
@@ -687,6 +690,7 @@ def test_resume_is_pending_until_a_node_that_was_promoted_by_hand_is_the_primary
     ],
 )
 @pytest.mark.parametrize("reach", [Outcome.TIMED_OUT, Outcome.REJECTED])
+@pytest.mark.long
 async def test_isolated_primary_that_was_stopped_is_no_false_alarm(
     rounds, started, line, reach, tmp_path
 ):

@@ -116,6 +116,7 @@ def test_standby_with_a_steady_lag_stays_late_until_it_catches_up(is_probe_lost)
     assert "All is well" in verdict(cluster.sees(healthy(HERE + 150 * MB), standby))
 
 
+@pytest.mark.long
 def test_lag_around_the_limit_does_not_change_the_verdict_back_and_forth():
     cluster, late = pair(), []
     for second, lag_s in enumerate([*range(1, 32), *range(25, 34), 20, 21, 10, 11], start=1):

@@ -94,6 +94,7 @@ async def test_streaming_standby_must_be_synchronous_or_asynchronous(passing, ex
     ("listens", "expected"),
     [(False, ResponderReply.NO_CONNECTION), (True, ResponderReply.NO_ANSWER)],
 )
+@pytest.mark.long
 async def test_closed_port_is_told_from_a_silent_responder(monkeypatch, listens, expected):
     monkeypatch.setattr(neighbors, "REPLY_S", 0.3)
     with socket.socket() as silent:

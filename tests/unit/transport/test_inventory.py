@@ -5,6 +5,7 @@ A malformed reply is never mistaken for an empty list.
 
 import json
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -31,6 +32,7 @@ def test_tables_beyond_the_limit_are_counted():
 
 @settings(derandomize=True)
 @given(st.text() | JSON.map(json.dumps))
+@pytest.mark.long
 def test_malformed_line_leaves_its_database_uninspected(line):
     assert parse_inventory({"inventory": [line]}) is None
     inventory = parse_inventory({"inventory": cluster_line("shop"), "unlogged": [line]})

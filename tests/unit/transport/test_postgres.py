@@ -212,12 +212,14 @@ async def connected(sslmode: str, timeout_s: float, *answers: bytes):
     return look, [request == SSL_REQUEST_PACKET for request in requests]
 
 
+@pytest.mark.long
 async def test_rejection_is_kept_if_second_attempt_times_out():
     look, with_tls = await connected("prefer", 0.5, REFUSED)
     assert with_tls == [False, True]
     assert look.outcome is Outcome.MISCONFIGURED
 
 
+@pytest.mark.long
 async def test_sslmode_require_never_tries_plaintext():
     _, with_tls = await connected("require", 0.5)
     assert with_tls == [True]

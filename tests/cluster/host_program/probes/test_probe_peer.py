@@ -10,12 +10,13 @@ from tests.cluster.harness.servers import host_client
 from tests.cluster.harness.stalls import locked, waiting_logins
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 
 async def reach(client, seconds="0.2", **more):
     return (await client.call("reach", seconds=seconds, **more)).field("answer")
 
 
-@pytest.mark.long
 async def test_probes_share_one_login_and_get_its_late_answer(primary):
     client = host_client(primary)
     with locked(primary, "pg_authid"):
@@ -26,7 +27,6 @@ async def test_probes_share_one_login_and_get_its_late_answer(primary):
     assert await patient == "accepting"
 
 
-@pytest.mark.long
 async def test_probe_from_another_host_outlasts_its_network_timeout(primary):
     client = host_client(primary)
     with locked(primary, "pg_authid"):
@@ -34,7 +34,6 @@ async def test_probe_from_another_host_outlasts_its_network_timeout(primary):
         assert (answers, waiting_logins(primary)) == (["no_response"] * 4, 1)
 
 
-@pytest.mark.long
 async def test_queries_add_no_login_while_one_is_unanswered(primary):
     """The first `status` of a server asks it for its start time."""
     client = host_client(primary)

@@ -8,6 +8,8 @@ from failoverd.text import sql_identifier, sql_literal
 from failoverd.transport.inventory import parse_inventory
 from tests.cluster.harness import servers
 
+pytestmark = pytest.mark.long
+
 ODD = """a=b 'c' "d" \\ é"""
 
 

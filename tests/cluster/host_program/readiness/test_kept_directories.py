@@ -1,8 +1,12 @@
 """The readiness probe lists the old data that rejoins and rebuilds have kept."""
 
+import pytest
+
 from failoverd import clock
 from failoverd.survey.probes import look_at_host_readiness
 from tests.cluster.harness import servers
+
+pytestmark = pytest.mark.long
 
 
 async def test_old_data_and_saved_wal_are_listed_but_not_a_copy_in_progress(primary):

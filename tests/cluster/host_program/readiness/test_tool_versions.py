@@ -1,8 +1,12 @@
 """The readiness probe runs PostgreSQL's programs for their versions only if they have changed."""
 
+import pytest
+
 from failoverd import clock
 from failoverd.survey.probes import look_at_host_readiness
 from tests.cluster.harness import servers
+
+pytestmark = pytest.mark.long
 
 
 async def test_versions_are_reused_until_a_program_changes(primary):

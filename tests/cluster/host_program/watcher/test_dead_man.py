@@ -42,6 +42,8 @@ from tests.cluster.harness.servers import host_client, wait_until
 from tests.support.builders import PG1, PG2, streaming
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.long
+
 VIEWS = "select count(*) from pg_class where relname like 'failoverd\\_armed\\_%';"
 
 
@@ -75,7 +77,6 @@ async def test_witness_gets_the_marker_and_the_daemon_renews_and_releases_over_s
     assert await gated.switch_state() == "disarmed"
 
 
-@pytest.mark.long
 async def test_other_role_and_older_epoch_can_neither_renew_nor_release(gated, standby):
     name = (await gated.arm(standby)).field("arming")
     renewed = gated.watcher().renewed
@@ -94,7 +95,6 @@ async def test_other_role_and_older_epoch_can_neither_renew_nor_release(gated, s
         assert (await lease_session.read_watcher(daemon, LIMIT_S))[1].name == name
 
 
-@pytest.mark.long
 @pytest.mark.campaign
 async def test_keeper_extends_only_its_own_lease_while_no_daemon_runs(gated, standby, work_dir):
     primary = gated.server
@@ -133,7 +133,6 @@ async def test_keeper_extends_only_its_own_lease_while_no_daemon_runs(gated, sta
             assert gated.watcher().renewed == armed.renewed
 
 
-@pytest.mark.long
 async def test_renewal_over_ssh_counts_from_its_timestamp(gated, standby):
     await gated.arm(standby, ttl="1000")
     sent = uptime_cs()
@@ -148,7 +147,6 @@ async def test_renewal_over_ssh_counts_from_its_timestamp(gated, standby):
     assert (await gated.host.act("dead_man_renew", sent=str(sent))).field("verdict") == "not_armed"
 
 
-@pytest.mark.long
 @pytest.mark.campaign
 async def test_lease_that_is_ended_early_ignores_earlier_grants(gated, standby):
     name = (await gated.arm(standby, ttl="3000")).field("arming")
@@ -193,7 +191,6 @@ async def test_expiry_stops_a_crash_recovery_that_began_before_the_guard(gated, 
     gated.wait_until_down()
 
 
-@pytest.mark.long
 @pytest.mark.sampled(2)
 async def test_witness_keeps_the_primary_running_until_it_is_frozen(pair):
     gated, standby = pair
@@ -255,7 +252,6 @@ async def test_primary_that_the_switch_stopped_starts_when_its_peer_returns(gate
     assert await gated.switch_state() != "fired"
 
 
-@pytest.mark.long
 async def test_witness_does_not_revive_an_expired_lease(gated, standby, installation, work_dir):
     gated.restart_through_gate()
     absent = installation.server("pg3", work_dir)
@@ -273,7 +269,6 @@ async def test_witness_does_not_revive_an_expired_lease(gated, standby, installa
     assert (gated.watcher().phase, gated.watcher().deadline) == ("expired", deadline)
 
 
-@pytest.mark.long
 @pytest.mark.campaign
 async def test_lease_without_renewals_is_released_after_its_marker_is_dropped(gated, standby):
     postmaster = postgres.postmaster_pid(gated.server)
@@ -303,7 +298,6 @@ async def test_lease_that_is_loaded_before_its_first_renewal_is_kept(gated, stan
         assert gated.watcher().phase == "armed"
 
 
-@pytest.mark.long
 async def test_arming_waits_for_a_watcher_state_that_cannot_be_read_at_once(gated, standby):
     await gated.start_watcher()
     watcher, witness = gated.watcher().pid, postgres.postmaster_pid(standby)
@@ -372,7 +366,6 @@ async def test_lease_is_kept_while_the_daemon_asks_for_that_through_the_witness(
     assert markers(standby) == []
 
 
-@pytest.mark.long
 async def test_arming_again_replaces_the_outdated_marker(gated, standby):
     first = await gated.arm(standby)
     second = await gated.arm(standby, slots=f"failoverd_armed_{first.field('arming')}")
@@ -380,7 +373,6 @@ async def test_arming_again_replaces_the_outdated_marker(gated, standby):
     assert second.field("watcher_pid") == first.field("watcher_pid")
 
 
-@pytest.mark.long
 async def test_arming_that_took_too_long_releases_the_lease_it_has_unmarked(gated, standby):
     marker = f"failoverd_armed_{(await gated.arm(standby)).field('arming')}"
     late = await gated.request_arming(standby, slots=marker, sent="1")
@@ -388,7 +380,6 @@ async def test_arming_that_took_too_long_releases_the_lease_it_has_unmarked(gate
     assert await gated.switch_state() == "disarmed"
 
 
-@pytest.mark.long
 @pytest.mark.campaign
 async def test_request_that_outlasts_the_ttl_arms_unless_a_later_one_has_disarmed(gated, standby):
     assert (await gated.try_to_arm(standby, sent="1")).done
@@ -399,7 +390,6 @@ async def test_request_that_outlasts_the_ttl_arms_unless_a_later_one_has_disarme
     await gated.arm(standby)
 
 
-@pytest.mark.long
 async def test_frozen_or_promoted_standby_is_refused_as_a_witness(gated, standby):
     assert (await host_client(standby).act("freeze")).done
     frozen = await gated.try_to_arm(standby)
@@ -410,7 +400,6 @@ async def test_frozen_or_promoted_standby_is_refused_as_a_witness(gated, standby
     assert (await gated.switch_state(), markers(standby)) == ("disarmed", [])
 
 
-@pytest.mark.long
 async def test_switch_verbs_refuse_expired_or_invalid_requests(gated):
     more = {"sent": "1", "ttl": "100", "hold": "400", "witnesses": "pg2"}
     for verb in ("dead_man_arm", "dead_man_renew", "dead_man_disarm"):
@@ -489,7 +478,6 @@ async def test_frozen_standby_shows_the_view_of_a_primary_that_was_lost(gated, s
         assert (shown.field("replayed"), shown.field("marked")) == ("true", marked)
 
 
-@pytest.mark.long
 async def test_override_releases_the_lease_and_drops_its_marker(gated, standby):
     await gated.arm(standby)
     postgres.stop(gated.server, "immediate")
@@ -500,7 +488,6 @@ async def test_override_releases_the_lease_and_drops_its_marker(gated, standby):
     assert not servers.in_recovery(gated.server)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "fence",
     [Fence(PG1, StopMode.FAST, EPOCH), Fence(PG1, StopMode.IMMEDIATE, EPOCH, is_forced=True)],

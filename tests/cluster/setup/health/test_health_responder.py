@@ -17,6 +17,8 @@ from tests.cluster.harness.responder import counting_programs, program_for
 from tests.cluster.harness.stalls import locked, waiting_logins
 from tests.support.health_checks import request, status_of
 
+pytestmark = pytest.mark.long
+
 PATHS = ("/primary", "/replica", "/read-only", "/sync", "/async", "/read-only-sync", "/health")
 
 
@@ -49,7 +51,6 @@ def primary(primary):
     return primary
 
 
-@pytest.mark.long
 @pytest.mark.campaign
 def test_checks_follow_the_role_of_each_server(primary, standby):
     assert passed(primary) == {"/primary", "/read-only", "/read-only-sync", "/health"}
@@ -113,7 +114,6 @@ def test_fenced_primary_that_starts_in_recovery_serves_no_reads(primary):
     assert passed(primary) == {"/health"}
 
 
-@pytest.mark.long
 def test_lag_limits_fail_while_replay_is_behind_and_pass_on_an_idle_primary(primary, standby):
     delay = "alter system set recovery_min_apply_delay = '{}'; select pg_reload_conf()"
     postgres.sql(standby, delay.format("1h"))
@@ -130,7 +130,6 @@ def test_lag_limits_fail_while_replay_is_behind_and_pass_on_an_idle_primary(prim
     wait_for_status(standby, "/replica?lag=300ms", 200)
 
 
-@pytest.mark.long
 def test_stalled_stream_is_not_mistaken_for_an_idle_primary(primary, standby):
     wait_for_status(standby, "/replica?lag=300ms", 200)
     os.kill(int(postgres.sql(primary, "select pid from pg_stat_replication")), signal.SIGSTOP)
@@ -139,7 +138,6 @@ def test_stalled_stream_is_not_mistaken_for_an_idle_primary(primary, standby):
     assert " ms, above" in answer(standby, "/replica?lag=300ms")[1]
 
 
-@pytest.mark.long
 def test_cached_results_save_queries_but_never_hide_lag_or_a_lost_stream(primary, standby):
     bin_dir, starts = counting_programs(standby)
     paths = ("/replica?lag=1MB", "/replica?lag=1min", "/async")
@@ -166,7 +164,6 @@ def test_cached_results_save_queries_but_never_hide_lag_or_a_lost_stream(primary
     assert answer(standby, "/replica?lag=1GB") == (503, "this standby is not streaming")
 
 
-@pytest.mark.long
 def test_every_path_has_the_same_status_for_each_method_and_alias(primary, standby):
     aliases = dict.fromkeys(("/", "/master", "/leader", "/read-write"), "/primary")
     for server in (primary, standby):
@@ -206,7 +203,6 @@ def test_stalled_upstream_gets_one_login(primary, standby):
         assert waiting_logins(primary, ACCOUNT) == 1
 
 
-@pytest.mark.long
 def test_concurrent_checks_of_a_slow_server_share_one_login(primary):
     postgres.sql(primary, "alter system set pre_auth_delay = 1; select pg_reload_conf()")
     servers.wait_until(lambda: postgres.sql(primary, "show pre_auth_delay") == "1s", "it is slow")

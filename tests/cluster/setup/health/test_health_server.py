@@ -20,6 +20,8 @@ from tests.cluster.harness.servers import wait_until
 from tests.support.health_checks import request, status_of
 from tests.support.old_python import needs_python_3_6, python_3_6
 
+pytestmark = pytest.mark.long
+
 PYTHON = python_3_6() or sys.executable
 """The oldest supported interpreter. If it is missing, one test is skipped to show that."""
 OK = "HTTP/1.0 200 OK"
@@ -73,7 +75,6 @@ def test_repeated_answer_ends_with_the_gate_the_confirmation_or_the_server(prima
         assert responder.status("/primary") == 503
 
 
-@pytest.mark.long
 def test_drain_lost_stream_and_promotion_change_the_next_answer(primary, standby, tmp_path):
     drain, lag = tmp_path / "drain", "/replica?lag=1GB"
     with Responder(tmp_path, program_for(standby, drain_file=str(drain))) as responder:
@@ -122,7 +123,6 @@ def test_primary_fails_without_its_postmaster_even_if_the_wal_writer_is_stuck(pr
         assert responder.status("/master") == 503
 
 
-@pytest.mark.long
 def test_primary_that_was_seen_shutting_down_does_not_pass_again(primary, tmp_path):
     psql = [primary.binaries.directory / "psql", "-XAt", "-h", primary.socket_dir]
     psql += ["-p", str(primary.port), "-U", "postgres"]
@@ -138,7 +138,6 @@ def test_primary_that_was_seen_shutting_down_does_not_pass_again(primary, tmp_pa
         assert responder.status("/primary") == 503
 
 
-@pytest.mark.long
 def test_renewal_waits_for_a_primary_that_is_both_full_and_slow(primary):
     postgres.sql(primary, f"alter role {ACCOUNT} connection limit 0")
     postgres.sql(primary, "alter system set pre_auth_delay = 3; select pg_reload_conf()")
@@ -183,7 +182,6 @@ def test_answer_is_repeated_whatever_the_headers_but_not_for_an_incomplete_reque
         assert len(responder.runs) == 3
 
 
-@pytest.mark.long
 def test_renewal_is_repeated_after_a_failure_and_needs_no_slot_of_the_requests(tmp_path):
     program = f"""
 ! grep -q slow || exec tail --pid=$PPID -f /dev/null

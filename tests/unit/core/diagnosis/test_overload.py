@@ -63,6 +63,7 @@ def test_other_failures_get_no_extra_time(first, then, late_rounds):
 
 
 @pytest.mark.parametrize(("is_full", "code"), [(False, UNANSWERED), (True, "")])
+@pytest.mark.long
 async def test_timeout_is_unanswered_only_if_the_host_accepts_the_connection(is_full, code):
     """The kernel ignores connections to a full backlog, like a host that is lost."""
     with socket.create_server(("127.0.0.1", 0), backlog=0 if is_full else 8) as listener:

@@ -116,6 +116,7 @@ def test_primary_that_recovers_before_threshold_is_not_fenced():
         (hung(), gone()),
     ],
 )
+@pytest.mark.long
 def test_inconclusive_diagnosis_never_starts_fencing(primary, standby):
     daemon = watching()
     for _ in range(100):
@@ -139,6 +140,7 @@ def test_blind_round_does_not_clear_suspicion():
 
 @pytest.mark.parametrize("reached", [True, False], ids=["our fault", "nothing is reached"])
 @pytest.mark.parametrize("outcome", [Outcome.STARTING_UP, Outcome.SHUTTING_DOWN])
+@pytest.mark.long
 def test_long_blind_period_restarts_recovery_limit(outcome, reached):
     """The primary may have restarted twice and been healthy while the daemon was blind."""
 

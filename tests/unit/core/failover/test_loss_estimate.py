@@ -61,6 +61,7 @@ def test_stated_loss_is_within_a_factor_of_four_or_unknown(seed):
 
 
 @pytest.mark.parametrize("quiet_s", [0, 20, 120, 400])
+@pytest.mark.long
 def test_wal_switches_are_not_stated_as_a_loss_but_still_count_for_decisions(quiet_s):
     bound, stated = loss_after([10_000] * 30 + [SEGMENT] * 6 + [10_000] * quiet_s, 0, 15)
     assert bound.lost_bytes >= 0.99 * 15 * SEGMENT * 0.5 ** (quiet_s / 59)

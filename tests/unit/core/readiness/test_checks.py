@@ -544,6 +544,7 @@ def test_fault_is_reported_by_its_check_with_a_fix(name, broken, verdict, senten
     assert not any("status --watch" in check.fix for check in results), "a fix must not only watch"
 
 
+@pytest.mark.long
 def test_manual_says_for_every_warning_whether_it_degrades():
     page = (ROOT / "docs" / "readiness.md").read_text()
     for _, broken, *_ in BROKEN:

@@ -4,6 +4,8 @@ import ast
 import logging
 from pathlib import Path
 
+import pytest
+
 import failoverd
 from failoverd.core.reporting.change_table import LogLevel
 from failoverd.core.reporting.step_report import NOTHING_HAPPENED, report_step
@@ -31,6 +33,7 @@ def machines_taken_by(function):
     return sum(name in ("Machine", "Machine | None") for name in types)
 
 
+@pytest.mark.long
 def test_nothing_outside_the_core_compares_two_cluster_states():
     offenders = []
     for name, node in nodes_outside_the_core():

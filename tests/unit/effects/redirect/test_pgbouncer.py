@@ -52,6 +52,7 @@ async def test_pause_tells_a_stopped_pgbouncer_from_other_failures(home):
     assert result.reason == TARGET_DOWN
 
 
+@pytest.mark.long
 async def test_pause_of_a_hung_pgbouncer_ends_at_its_time_limit(home):
     with socket.create_server(("127.0.0.1", 0)) as hung:
         target = bouncer(home / "file", hung.getsockname()[1])

@@ -107,6 +107,7 @@ OTHER_COMMANDS = {
 
 
 @pytest.mark.parametrize("what", OTHER_COMMANDS)
+@pytest.mark.long
 def test_other_ssh_commands_are_refused(file, what):
     answer = ask(file, OTHER_COMMANDS[what], program(PLAIN))
     assert answer.returncode == REFUSED
@@ -154,6 +155,7 @@ TEXTS = {
 
 
 @pytest.mark.parametrize("what", TEXTS)
+@pytest.mark.long
 def test_malformed_or_unpinned_arguments_are_refused(file, what):
     answer = ask(file, REQUEST, TEXTS[what])
     assert answer.returncode == REFUSED, answer
@@ -188,6 +190,7 @@ VALUES = {
 
 @pytest.mark.parametrize("name", VALUES)
 @pytest.mark.parametrize("how", ["installed", "travelling"])
+@pytest.mark.long
 def test_values_cannot_inject_sql_or_shell_arithmetic(file, tmp_path, name, how):
     """This applies even without installation, because a primary's values reach its standbys."""
     text = program({**PLAIN, name: VALUES[name]})
@@ -224,6 +227,7 @@ def test_installed_program_knows_verbs_and_arguments():
         "/srv/-x;|&",
     ],
 )
+@pytest.mark.long
 def test_data_directory_with_special_characters_is_preserved(tmp_path, data_dir):
     file = tmp_path / "failoverd-host"
     pinned = {

@@ -117,6 +117,7 @@ START = "LOG:  PostgreSQL 15.4 on x86_64-pc-linux-gnu, compiled by gcc, 64-bit s
         ("ÖLÜMCÜL (FATAL)", "veritabani sistemi başliyor"),
     ],
 )
+@pytest.mark.long
 def test_current_error_is_found_among_refusals_in_any_language(log_format, severity, refusal):
     def quote(*messages):
         log = (m if m == START else FORMATS[log_format].format(severity, m) for m in messages)

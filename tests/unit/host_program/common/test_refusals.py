@@ -81,6 +81,7 @@ async def test_check_shows_the_reason_even_if_syslog_is_not_running(program):
         ({"stop_command": "", "service": "new"}, ("service", "stop_command")),
     ],
 )
+@pytest.mark.long
 async def test_installed_value_that_is_used_instead_of_the_configured_one_is_reported(
     tmp_path, configured, stale
 ):

@@ -21,6 +21,7 @@ def run(script, *prefix):
 @pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed")
 @pytest.mark.parametrize("prefix", ["", "write_as env"])
 @pytest.mark.parametrize("choice", ["", "SYNC=dd;"])
+@pytest.mark.long
 def test_content_is_synced_before_the_rename_and_the_directory_after_it(tmp_path, prefix, choice):
     script = f"{choice} echo new | {prefix} replace_file {tmp_path}/file"
     trace = run(script, "strace", "-fqqy", "-e", "trace=/sync|rename", "-e", "signal=none").stderr

@@ -49,6 +49,7 @@ INSIDE, OUTSIDE = "10.8.0.2", "10.1.0.2"
         (INSIDE, "", f"{TWO} runs NetworkManager.service; by_hand NetworkManager.service", False),
     ],
 )
+@pytest.mark.long
 def test_tunnel_is_named_only_if_it_is_used_and_not_ordered(client, peer, preparation, is_named):
     functions = shell_text("utilities") + shell_text("gate")
     script = f"{functions}{HOST}{preparation}\nannounces_shutdown"

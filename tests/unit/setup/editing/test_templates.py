@@ -61,6 +61,7 @@ def test_hostssl_counts_with_tls_unless_it_demands_a_certificate(tmp_path):
     assert not admits(tmp_path, f"{rule} clientcert=verify-ca", has_tls=True)
 
 
+@pytest.mark.long
 def test_included_files_are_read_in_order_and_cannot_loop(tmp_path):
     (tmp_path / "rules").mkdir()
     (tmp_path / "rules/users").write_text("other\ncopier # ours\n")

@@ -165,6 +165,7 @@ def test_new_passwords_are_refused_for_a_live_daemon_or_an_unlisted_standby():
         refuse_new_passwords([primary], [REPLICATION], [])
 
 
+@pytest.mark.long
 def test_new_passwords_are_refused_while_the_dead_man_switch_stays_armed(monkeypatch):
     wait_until_disarmed(node("pg1"), print)
     armed = node("pg1", {"armed": ["yes"]})
@@ -174,6 +175,7 @@ def test_new_passwords_are_refused_while_the_dead_man_switch_stays_armed(monkeyp
         wait_until_disarmed(armed, print)
 
 
+@pytest.mark.long
 def test_daemon_is_live_only_if_it_sends_another_query(monkeypatch):
     before = node("pg1", now=100, daemons={"live": 99, "lost": 99, "192.0.2.1": 99})
     after = node("pg1", now=110, daemons={"live": 109, "lost": 99, "192.0.2.1": 109})

@@ -84,6 +84,7 @@ def test_responder_waits_while_only_patroni_starts_the_server(tmp_path, capsys):
 @pytest.mark.parametrize(
     "section", ["{mode: observe}", "{mode: manual, cooldown: 1m}", "\n      mode: observe"]
 )
+@pytest.mark.long
 def test_mode_is_removed_together_with_other_edits_and_restored_by_undo(tmp_path, section):
     file, text, local = tmp_path / "config.yaml", f"{NODES}    failover: {section}\n", Shell("")
     for is_wanted in (None, False):

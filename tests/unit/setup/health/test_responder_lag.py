@@ -30,6 +30,7 @@ def lag_status(directory, replayed, lag_ms):
     [(1000, 50, 503), (2000, 50, 200), (1000, 0, 200)],
     ids=["waits for one record", "replays", "catches up during the query"],
 )
+@pytest.mark.long
 def test_lag_grows_while_replay_stands_still(tmp_path, replayed, lag_ms, status):
     assert lag_status(tmp_path, 1000, 50) == 200
     time.sleep(0.1)  # The limit itself must pass.

@@ -106,6 +106,7 @@ def noted(mode, sql):
     ("text", "found"),
     [(PAIR, list), (THREE, with_third), (re.sub(".*pg2.*\n", "", PAIR), lambda all_: all_[:1])],
 )
+@pytest.mark.long
 def test_any_number_of_nodes_gets_managed_with_the_keeper(decide, capsys, text, found, exists):
     assert written_keys(decide(text, found=found, exists=exists)) == ("managed", True)
     assert "ms longer: a round trip to pg1" in capsys.readouterr().out
@@ -138,6 +139,7 @@ def test_written_keys_and_options_override_the_default(decide, written, options,
         (PAIR.replace("n}", "n, sslcert: /absent.crt, sslkey: /absent.key}"), {}, "/absent.crt"),
     ],
 )
+@pytest.mark.long
 def test_standbys_alone_acknowledge_where_no_keeper_can_run(
     decide, capsys, text, arguments, reason
 ):
@@ -165,6 +167,7 @@ def test_cost_without_a_keeper_is_the_standbys_flush_lag(decide, capsys):
         ({"synchronous_commit": "remote_apply"}, {"apply_delay": "1h"}),
     ],
 )
+@pytest.mark.long
 def test_own_setting_or_a_wait_for_delayed_replay_prevents_the_default(decide, sql):
     assert written_keys(decide(sql=sql, exists=False)) == ("unmanaged", False)
     assert written_keys(decide(sql=sql)) == (None, False)
@@ -201,6 +204,7 @@ def under_patroni(settings, managers=("patroni",)):
     ],
 )
 @pytest.mark.parametrize("has_keeper", [True, False])
+@pytest.mark.long
 def test_setting_that_patroni_maintains_is_taken_over(decide, found, mode, count, has_keeper):
     flags = {} if has_keeper else {"keeper": False}
     draft = decide(THREE, ({"synchronous": "pg2"},), exists=False, found=found, **flags)
@@ -340,6 +344,7 @@ def test_standbys_with_one_name_are_refused_unless_setup_names_them():
         (PAIR, (), ""),
     ],
 )
+@pytest.mark.long
 def test_unusable_standby_or_commit_level_is_named_first(decide, capsys, text, sql, warning):
     decide(text, sql=sql, keeper=True)
     output = capsys.readouterr().out
@@ -391,6 +396,7 @@ def test_keeper_in_the_configuration_gets_its_rule_on_every_node_and_the_privile
         ((noted("strict", OWN),), {"keeper": False}, ("strict", False)),
     ],
 )
+@pytest.mark.long
 def test_new_monitor_takes_over_the_replication_of_a_lost_one(decide, sql, options, expected):
     assert written_keys(decide(sql=sql, exists=False, **options)) == expected
 

@@ -75,6 +75,7 @@ def test_known_hosts_must_be_a_file(tmp_path):
 
 
 @pytest.mark.skipif(not shutil.which("ss"), reason="ss is not installed")
+@pytest.mark.long
 def test_health_port_that_is_in_use_is_reported(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         address = f"127.0.0.1:{listener.getsockname()[1]}"

@@ -84,6 +84,7 @@ def test_step_installs_registers_and_removes_the_gate(local_gate, tmp_path):
     assert list((tmp_path / "state").iterdir()) == []
 
 
+@pytest.mark.long
 def test_undo_opens_the_gate_but_keeps_its_script_while_a_start_script_calls_it(
     local_gate, tmp_path
 ):

@@ -55,6 +55,7 @@ def undo(folder, *words):
         (["--port", "5433"], "--port does not apply"),
     ],
 )
+@pytest.mark.long
 def test_argument_that_selects_a_part_removes_nothing(tmp_path, words, hint):
     files = [steps.new_file(n, n, f"{tmp_path}/{n}", "x", mode="600") for n in ("pg1", "pg2")]
     make(tmp_path, config_step(tmp_path), *files)
@@ -71,6 +72,7 @@ def test_print_shows_the_commands_and_removes_nothing(tmp_path):
     assert not (tmp_path / "config.yaml").exists()
 
 
+@pytest.mark.long
 def test_undo_succeeds_despite_overlapping_changes_and_deleted_or_edited_files(tmp_path):
     hosts, key = f"{tmp_path}/known_hosts", tmp_path / "key"
     make(
@@ -90,6 +92,7 @@ def test_undo_succeeds_despite_overlapping_changes_and_deleted_or_edited_files(t
 
 
 @pytest.mark.parametrize("own_line", ["", "# mine\n"])
+@pytest.mark.long
 def test_configuration_that_only_setup_and_add_have_changed_is_removed(tmp_path, own_line):
     file, before = tmp_path / "config.yaml", CONFIG.format(tmp_path) + own_line
     make(tmp_path, config_step(tmp_path))
@@ -102,6 +105,7 @@ def test_configuration_that_only_setup_and_add_have_changed_is_removed(tmp_path,
     assert file.exists() == ("was edited" in result.output) == bool(own_line)
 
 
+@pytest.mark.long
 def test_changed_file_is_kept_and_a_second_undo_needs_no_daemon(tmp_path):
     key = tmp_path / "key"
     make(tmp_path, steps.new_file("", "the key", str(key), "x", mode="600"), config_step(tmp_path))
@@ -146,6 +150,7 @@ def test_keepers_directory_is_named_and_not_deleted(tmp_path):
 
 
 @pytest.mark.parametrize("words", [[], ["--print"]])
+@pytest.mark.long
 def test_later_setup_does_not_inherit_the_records_of_maintained_settings(tmp_path, words):
     make(tmp_path, config_step(tmp_path))
     (record := tmp_path / "state/maintained/main/health_checks").parent.mkdir(parents=True)
@@ -170,6 +175,7 @@ def order(tmp_path):
     assert other.exists()
 
 
+@pytest.mark.long
 def test_undo_ends_only_its_own_keeper(tmp_path, order):
     make(tmp_path, config_step(tmp_path))
     result = undo(tmp_path)
@@ -187,6 +193,7 @@ def survey_of_unwritable_primary(folder, **sql):
 
 
 @pytest.mark.parametrize("is_reached", [False, True])
+@pytest.mark.long
 def test_keeper_stays_while_commits_may_wait_for_it(tmp_path, order, monkeypatch, is_reached):
     survey = survey_of_unwritable_primary(tmp_path, standbys=[])
     survey = survey if is_reached else Survey(failures={"pg1": "no route"})

@@ -92,6 +92,7 @@ def admits(lines, ssl, database, user, address):
     return False
 
 
+@pytest.mark.long
 def test_failure_is_reported_exactly_if_some_connection_would_be_rejected():
     parts = (
         ["host", "hostssl", "hostnossl"],
