@@ -86,6 +86,7 @@ def test_metrics_are_compatible(still_there):
     still_there("metrics page", {name: [kind, labels] for name, kind, labels in described})
 
 
+@pytest.mark.long
 def test_status_document_is_compatible(still_there, journal):
     """Compare at every step of the old journal, and with every optional part present."""
     with older_file(journal.older_files()[0]) as history:

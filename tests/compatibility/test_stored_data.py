@@ -62,6 +62,7 @@ COLUMNS = (
 
 
 @pytest.mark.parametrize(("column", "table", "kind"), COLUMNS)
+@pytest.mark.long
 def test_every_row_of_old_journal_round_trips(journal, column, table, kind):
     with closing(sqlite3.connect(journal.path)) as db:
         rows = db.execute(f"SELECT {column} FROM {table} WHERE {column} IS NOT NULL").fetchall()
@@ -103,6 +104,7 @@ def test_old_incidents_are_listed_reported_and_explained(journal):
 
 
 @pytest.mark.parametrize("earlier_numbers", [(), (1,), (2, 9)], ids=str)
+@pytest.mark.long
 def test_documented_downgrade_restores_the_old_journal(old_journal, tmp_path, earlier_numbers):
     earlier = {f"journal-before-{number}.sqlite3" for number in earlier_numbers}
     for name in earlier:

@@ -29,6 +29,7 @@ def test_request_to_disarm_does_not_continue_the_replaced_primary():
     assert node.world.writable() == ["pg2"]
 
 
+@pytest.mark.long
 def test_keeper_that_stays_detached_from_a_returned_primary_is_detected(monkeypatch):
     node = after(RETURNS, ISOLATION, *["seen"] * 3, "ReadSettings", "pg1 is back")
     assert left_to_daemon(node, RETURNS).world.keeper.follows == "pg1"

@@ -78,6 +78,7 @@ def test_same_command_to_either_daemon_gives_mirror_images():
     assert two.key_of(to_a) == two.key_of(to_b)
 
 
+@pytest.mark.long
 def test_keys_distinguish_one_and_two_seconds_despite_equal_hashes():
     assert hash(-1) == hash(-2)
     two, start = two_daemons(CRASH, 1)

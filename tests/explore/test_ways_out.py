@@ -73,6 +73,7 @@ def explored_with(change):
     return ways_out
 
 
+@pytest.mark.long
 def test_unchanged_planner_reaches_every_outcome():
     assert explored_with(lambda steps: steps).outcomes.keys() == {UNATTENDED, BY_STEPS, HOST_NAMED}
 

@@ -98,6 +98,7 @@ def test_unknown_request_or_bug_in_an_effect_fails_the_run(monkeypatch, check, m
     assert clock.time is time
 
 
+@pytest.mark.long
 def test_fault_at_a_step_that_is_never_taken_fails_the_run():
     assert "never" in run_plan(plan(at_step("Promote", "crash", "writer"))).broken
 

@@ -47,6 +47,7 @@ def test_no_defect_uses_a_name_that_its_file_lacks(tmp_path):
     assert result.returncode == 0, result.stdout + result.stderr
 
 
+@pytest.mark.long
 def test_new_check_in_an_effect_has_a_planted_defect():
     for file in sorted((ROOT / "failoverd" / "effects").glob("*.py")):
         lines = unquoted_checks(file.read_text(), (m.old for m in MUTATIONS))

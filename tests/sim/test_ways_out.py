@@ -52,6 +52,7 @@ def test_wrong_sequence_is_rejected(monkeypatch, steps, message):
     assert message in verdict(monkeypatch, steps)
 
 
+@pytest.mark.long
 def test_status_must_name_a_host_if_none_survives(monkeypatch):
     assert verdict(monkeypatch, (BRING_BACK,), NAMES) == ""
     assert "no step names a host" in verdict(monkeypatch, (KEEP_OFF,), NAMES)

@@ -29,6 +29,7 @@ async def daemon(tmp_path):
     journal.close()
 
 
+@pytest.mark.long
 async def test_evidence_over_tcp_needs_the_token(daemon, tmp_path):
     (file := tmp_path / "token").write_text(TOKEN)
     file.chmod(0o600)

@@ -49,6 +49,7 @@ async def test_standby_without_a_stream_fails_only_the_check_that_asks_for_one(c
     assert b"not streaming" in await ask_port(pg2, request("/replica?replication_state=streaming"))
 
 
+@pytest.mark.long
 async def test_lag_in_time_follows_the_primarys_positions(cluster):
     daemon, _, pg2 = cluster
     assert status_of(await ask_port(pg2, request("/replica?lag=5s"))) == 200

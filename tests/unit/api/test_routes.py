@@ -91,6 +91,7 @@ async def test_slow_scraper_is_disconnected(source, client, monkeypatch):
     writer.close()
 
 
+@pytest.mark.long
 async def test_role_routes_answer_like_the_health_ports(source, client):
     async def passing():
         paths = [f"/{role}/{node}" for role in ("primary", "replica") for node in ("pg1", "pg2")]

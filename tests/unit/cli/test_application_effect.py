@@ -88,6 +88,7 @@ def test_result_names_the_steps_if_the_verdict_needs_the_operator(needs_operator
 
 
 @pytest.mark.usefixtures("pair")
+@pytest.mark.long
 def test_progress_repeats_no_sentence(monkeypatch, capsys):
     details = ["", "pg2 is rejoining", ""]
     obj = context.Context("", "", "main")

@@ -27,6 +27,7 @@ def obj(tmp_path):
     return obj
 
 
+@pytest.mark.long
 def test_wait_is_announced_once_and_ends_with_the_status(obj, monkeypatch):
     answers, announcements = iter([(503, ""), (404, ""), (200, {"cluster": "main"})]), []
     monkeypatch.setattr(context, "ask", lambda *_: next(answers))

@@ -46,6 +46,7 @@ def test_pending_redirect_makes_the_command_fail(capsys):
     assert "not yet redirected to pg2 by pgbouncer (its console can't be reached)" in output
 
 
+@pytest.mark.long
 def test_version_imports_no_command():
     code = "import sys, failoverd.cli.main; print('failoverd.cli.setup' in sys.modules)"
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "False\n"

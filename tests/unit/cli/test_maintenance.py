@@ -18,6 +18,7 @@ ON = ["maintenance", "on", "pg2"]
 
 
 @pytest.mark.parametrize(("names", "options"), [("", []), ("pg2", ["--yes"])])
+@pytest.mark.long
 def test_maintenance_fails_while_the_dead_man_switch_relies_on_the_node(names, options):
     primary = healthy(sync=names, senders=(sender(PG2, "sync" if names else "async"),))
     daemon = armed().sees(primary, streaming())

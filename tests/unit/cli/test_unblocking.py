@@ -209,6 +209,7 @@ def test_failover_command_shows_the_steps_of_a_failover_that_is_blocked():
     assert command in cluster.types("failoverd failover")[0]
 
 
+@pytest.mark.long
 def test_off_since_excludes_later_time_from_estimated_loss(monkeypatch):
     cluster = host_gone(written=MEGABYTE)
     daemon, went_off = cluster.daemon, datetime.fromtimestamp(cluster.daemon.now.wall, UTC)

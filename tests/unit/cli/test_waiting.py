@@ -191,6 +191,7 @@ def own_waits(source):
             yield item.lineno
 
 
+@pytest.mark.long
 def test_no_command_has_a_polling_loop_of_its_own():
     loop = Path(waiting.__file__)
     assert list(own_waits("while not obj.status():\n    time.sleep(1)")) == [1, 2]

@@ -37,6 +37,7 @@ def write_journal(cluster, directory):
     asyncio.run(cluster.written_to(directory / "state")).close()
 
 
+@pytest.mark.long
 def test_history_report_and_explain_read_the_journal(run, tmp_path):
     write_journal(failed_over(), tmp_path)
     history = run("history", "--json")

@@ -84,6 +84,7 @@ def test_invalid_merge_is_reported_with_its_position(tmp_path, text, expected):
 
 
 @pytest.mark.parametrize("innermost", ["{}", "{a: 1}"])
+@pytest.mark.long
 def test_exponential_merge_is_stopped(tmp_path, innermost):
     text = f"m0: &m0 {innermost}\n" + "".join(
         f"m{n + 1}: &m{n + 1} {{<<: [{', '.join([f'*m{n}'] * 10)}]}}\n" for n in range(30)

@@ -68,6 +68,7 @@ def test_host_admits_latest_epoch_then_latest_term(seen, asked, admitted):
 @given(
     st.lists(st.tuples(st.integers(1, 3), st.integers(1, 4)), min_size=1, max_size=12),
 )
+@pytest.mark.long
 def test_admitted_epoch_and_term_never_decrease(asks):
     seen = (Epoch(0), "")
     for number, term in asks:

@@ -299,6 +299,7 @@ async def test_requested_round_is_repeated_after_a_reload():
 
 
 @pytest.mark.parametrize(("probe_s", "most_at_once"), [(3.0, 1), (0.1, 2)], ids=["slow", "quick"])
+@pytest.mark.long
 async def test_requested_round_replaces_a_background_round_on_a_slow_host(
     probe_s, most_at_once, monkeypatch
 ):

@@ -110,6 +110,7 @@ def test_old_coreutils_sync_only_the_named_files(tmp_path):
         ),
     ],
 )
+@pytest.mark.long
 def test_readiness_tries_the_utilities(tmp_path, stand_ins, reported):
     (tmp_path / "PG_VERSION").write_text("15\n")
     result = run(f"{replaced(tmp_path, **stand_ins)}; FD_data_dir={tmp_path}; say_utilities")

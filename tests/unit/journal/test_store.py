@@ -86,6 +86,7 @@ async def test_record_of_decision_includes_the_view(journal):
     )
 
 
+@pytest.mark.long
 async def test_pruning_by_age_keeps_machine_counters_and_latest_incidents(tmp_path):
     journal = Journal(tmp_path, Bounds(age_s=30 * 86400.0))
     cancelled = Story().all_well().primary_dies().answers(StillAlive)

@@ -172,6 +172,7 @@ def test_order_is_one_line_that_decodes_to_itself(order):
         set_aside=st.tuples(TEXT),
     )
 )
+@pytest.mark.long
 def test_report_is_one_line_that_decodes_to_itself(report):
     (line,) = control.encode_report(3, report).splitlines()
     assert control.decode_report(line) == (3, report)

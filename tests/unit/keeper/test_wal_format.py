@@ -41,6 +41,7 @@ def test_checksum_is_crc32c():
     assert crc32c(b"123456789") == 0xE3069283
 
 
+@pytest.mark.long
 def test_end_is_found_from_any_noted_position():
     for seed in SEEDS:
         wal, chance = random_wal(seed)

@@ -194,6 +194,7 @@ def test_crash_loop_with_stable_starts_moves_the_counters_that_its_alert_reads()
     assert cluster.metric("restarts_total", node="pg1", role="primary") == 3
 
 
+@pytest.mark.long
 def test_status_does_not_offer_ack_beside_a_step_that_starts_the_primary():
     cluster = reported(replace(PAIR, restart_without_standbys=True))
     cluster.sees(primary(), gone()).sees(primary(), gone())

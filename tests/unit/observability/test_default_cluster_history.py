@@ -125,6 +125,7 @@ async def test_fallback_is_listed_while_it_lasts_and_then_with_its_length(pair, 
     assert report.startswith("# Fallback f") and DROPS in report
 
 
+@pytest.mark.long
 async def test_fallback_that_a_failover_ends_is_no_outage_of_its_own(pair, history):
     dropping(pair).loses_primary()
     pair.told(events.OperatorVouches("ann", PG1, "off", 1 << 40, overrule_synchronous=True))
@@ -288,6 +289,7 @@ def refused_adoption(pair, seconds=20):
     return pair.keeps_seeing(dead(), WAITING, polls=seconds - 3)
 
 
+@pytest.mark.long
 async def test_refused_adoption_is_not_called_a_lack_of_standbys(pair, history):
     (row,), _ = await history(refused_adoption(pair))
     assert row[1] == "pg1 crashed, and pg2 was promoted by hand but not adopted"
@@ -307,6 +309,7 @@ async def test_second_incident_includes_the_outage_that_the_first_did_not_end(pa
     assert [row[4] for row in rows if row[4]] == ["over 39.0 s", "at most 51.0 s"]
 
 
+@pytest.mark.long
 async def test_outage_of_a_failover_whose_commits_hung_is_part_of_the_next(pair, history):
     pair.keeps_seeing(gone(), gone(), polls=10)
     adopted(pair, replace(CONFIRMED, sync_blocked=True)).answered(Redirect, NOTHING)

@@ -148,6 +148,7 @@ class Source:
         "/api/v1/clusters/main/incidents/1/explanation?format=text",
     ],
 )
+@pytest.mark.long
 async def test_every_page_is_served_despite_invalid_utf8(where):
     async with TestClient(TestServer(application(Source(failover())))) as client:
         answer = await client.get(where)

@@ -97,6 +97,7 @@ async def test_decision_without_recorded_basis_has_no_explanation(tmp_path):
     journal.close()
 
 
+@pytest.mark.long
 async def test_basis_survives_a_kill_right_after_the_decision(tmp_path):
     journal = Journal(tmp_path / "state")
     of_an_incident = [item for item in decisions() if item.epoch]

@@ -341,6 +341,7 @@ class _ByTheLibrary(Collector):
             yield family
 
 
+@pytest.mark.long
 def test_exposition_matches_prometheus_client():
     metrics = told(failover())
     metrics.add('odd "name"\\\n%s', POLICY)

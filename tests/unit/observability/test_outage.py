@@ -339,6 +339,7 @@ def full(node):
         (healthy(), full(healthy()), "pg1 did not accept new sessions", ""),
     ],
 )
+@pytest.mark.long
 async def test_full_server_is_not_called_a_false_alarm(first, then, happened, outage, tmp_path):
     cluster = reported(NO_RESTARTS, GateState.NONE)
     for node in [first] * 20 + [then] * 20:

@@ -198,6 +198,7 @@ def test_short_time_out_of_sight_counts_as_time_without_a_write():
 
 
 @pytest.mark.parametrize("first", ["lost host", "nothing answers", "hang", "smart shutdown"])
+@pytest.mark.long
 def test_stated_length_of_an_outage_never_shrinks(first):
     cluster, stated = paused().sees(healthy(), streaming()), []
     for fault in [first] * 5 + ["crash"] * 3 + ["nothing answers"] * 4 + ["crash"] * 3:

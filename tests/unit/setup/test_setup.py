@@ -229,6 +229,7 @@ def run(script):
         lambda path: known_hosts(path, ["pg1 ssh-ed25519 A", "pg2 ssh-ed25519 B"], ""),
     ],
 )
+@pytest.mark.long
 def test_step_is_undone_only_if_unchanged(tmp_path, make):
     file = tmp_path / "folder" / "a file"
     step = make(str(file))
@@ -264,6 +265,7 @@ def test_valid_ssh_destinations_are_accepted(target):
         ({"hold": {"node": "pg1", "purpose": "upgrade"}}, "The upgrade of pg1 is in progress"),
     ],
 )
+@pytest.mark.long
 def test_undo_is_refused_while_the_daemon_has_pending_work(tmp_path, monkeypatch, fields, refusal):
     made = new_file("", "a file", str(tmp_path / "made"), "text", mode="600")
     Record(Shell(""), str(tmp_path)).add(made, "")

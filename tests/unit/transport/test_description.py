@@ -46,6 +46,7 @@ def damaged(value, drawn):
     return [damaged(item, drawn) for item in value] if isinstance(value, list) else value
 
 
+@pytest.mark.long
 def test_damaged_reply_is_parsed_and_compared_without_an_exception():
     intact = parse_description(fields_of(PARTS))
     assert intact.settings["work_mem"].after_restart == "8192"

@@ -161,6 +161,7 @@ async def test_connection_is_closed_when_server_announces_huge_message():
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("sslmode", ["disable", "prefer"])
+@pytest.mark.long
 async def test_login_without_a_server_version_leaves_no_connection_open(sslmode):
     disconnected = asyncio.Event()
 

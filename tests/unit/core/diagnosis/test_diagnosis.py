@@ -288,6 +288,7 @@ def test_endless_shutdown_counts_as_clean_stop_after_recovery_limit():
     assert isinstance(daemon.sees(says(Outcome.SHUTTING_DOWN), streaming()).state, Fencing)
 
 
+@pytest.mark.long
 def test_too_many_connections_never_causes_failover():
     daemon = watching()
     for _ in range(2 * round(PAIR.recovery_limit_s)):

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from failoverd.core.diagnosis.outage import accepts_no_writes
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.dead_man import Phase
@@ -19,6 +21,7 @@ from tests.support.ways_out import way_out_of
 IN_USE = shutting_down(application_sessions=2, has_watcher=True)
 
 
+@pytest.mark.long
 def test_limit_applies_while_applications_stay_connected():
     cluster = leased_cluster()
     began_at = cluster.sees(IN_USE, witness()).at

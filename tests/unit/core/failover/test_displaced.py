@@ -61,6 +61,7 @@ def displaced(other, standby, policy=PAIR):
 
 
 @each_other_cluster
+@pytest.mark.long
 def test_command_in_status_promotes_the_standby(other):
     cluster = Cluster(displaced(other, cut_off()), other, cut_off())
     assert isinstance(cluster.daemon.state, Suspect)

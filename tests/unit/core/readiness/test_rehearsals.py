@@ -3,6 +3,8 @@
 from dataclasses import replace
 from typing import get_args
 
+import pytest
+
 from failoverd.core.readiness import rehearsal_checks
 from failoverd.core.readiness.checks import NAMES
 from failoverd.core.readiness.rehearsal_results import LoginPurpose
@@ -54,6 +56,7 @@ def login_of_pg3(survey):
     return check
 
 
+@pytest.mark.long
 def test_failed_login_is_a_failure_only_if_commits_would_hang():
     quorum = setting(PG2, "synchronous_standby_names", "ANY 1 (pg1, pg2, pg3)")
     assert login_of_pg3(quorum(trio())).verdict is Verdict.PASS
@@ -78,6 +81,7 @@ def test_login_to_a_node_that_is_down_or_never_promoted_is_not_reported():
     )
 
 
+@pytest.mark.long
 def test_synchronous_standby_that_would_not_follow_fails_although_another_could_take_over():
     survey = setting(PG3, "recovery_target_timeline", "current")(trio())
     nodes = {**survey.view.nodes, PG3: replace(survey.view.report(PG2), name=PG3)}

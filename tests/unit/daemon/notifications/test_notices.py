@@ -113,6 +113,7 @@ def sees_rebooted_standby_alone(daemon, lags, *, is_one_of_several=False):
 
 
 @pytest.mark.parametrize(("replay_s", "kinds"), [(6, ["begun"]), (40, ["refused", "begun"])])
+@pytest.mark.long
 def test_refusal_is_notified_only_if_the_block_lasts(replay_s, kinds):
     daemon = watching(replace(PAIR, fences_without_host=True))
     documents = sees_rebooted_standby_alone(daemon, [*range(replay_s, 0, -1), *[1] * 15])

@@ -36,6 +36,7 @@ async def test_command_receives_context_in_environment_and_as_json(tmp_path):
         ("exec sleep 600", "did not finish: timed out after 0.3 s and was killed"),
     ],
 )
+@pytest.mark.long
 async def test_failing_or_hanging_command_fails_redirect(tmp_path, text, why):
     result = await led(own(tmp_path, text, timeout_s=0.3 if "sleep" in text else 5.0))
     assert isinstance(result, EffectFailed)

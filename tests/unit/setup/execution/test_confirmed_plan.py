@@ -27,6 +27,7 @@ def decline(text):
 
 
 @pytest.mark.parametrize("way", WAYS)
+@pytest.mark.long
 def test_step_that_was_not_listed_is_shown_and_needs_its_own_confirmation(tmp_path, way):
     shown, first, second = [], file_step(tmp_path / "first"), file_step(tmp_path / "second")
     plan = ConfirmedPlan(shown.append, Record(Shell(""), str(tmp_path)))

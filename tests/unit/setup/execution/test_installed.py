@@ -192,6 +192,7 @@ def test_daemon_is_live_only_if_it_sends_another_query(monkeypatch):
         (f"host=a user={REPLICATION} passfile=/old", SECRETS.replication_password),
     ],
 )
+@pytest.mark.long
 def test_changed_conninfo_has_its_password_only_in_a_file(conninfo, password):
     plan = steps_for(pair(standby={"conninfo": conninfo, "own_name": ""}))
     (step,) = (step for step in plan if "primary_conninfo" in step.title)

@@ -124,6 +124,7 @@ def test_any_number_of_nodes_gets_managed_with_the_keeper(decide, capsys, text, 
         ("synchronous: managed", {"keeper": True}, ("managed", True)),
     ],
 )
+@pytest.mark.long
 def test_written_keys_and_options_override_the_default(decide, written, options, expected):
     draft = decide(f"{PAIR}    {written}\n", **options)
     assert (written_keys(draft), written in draft.text) == (expected, True)
@@ -236,6 +237,7 @@ def test_file_that_cannot_be_edited_does_not_fail_the_setup(decide, capsys):
     assert "Write synchronous: managed and keeper: " in capsys.readouterr().out
 
 
+@pytest.mark.long
 def test_keeper_and_recovery_option_are_both_written_and_undone(decide):
     draft = decide(keeper=True)
     before, local = draft.file.read_text(), Shell("")
@@ -373,6 +375,7 @@ def test_keeper_counts_as_acknowledging_only_once_the_primary_shows_it(monkeypat
         obstacle(streams, mode="observe")
 
 
+@pytest.mark.long
 def test_keeper_in_the_configuration_gets_its_rule_on_every_node_and_the_privileges():
     def nodes_with(text, words, *sql):
         return [step.node for step in plan_for(text, pair(*sql)) if words in step.title]

@@ -40,6 +40,7 @@ def test_file_with_the_defaults_is_left_alone(draft_of, is_wanted):
 @pytest.mark.parametrize(
     "own", ["", "    failover: {cooldown: 1h}\n", "    rebuild:\n      max_rate: 1MB\n"]
 )
+@pytest.mark.long
 def test_no_auto_recovery_leaves_faults_to_an_operator_until_auto_recovery_undoes_it(draft_of, own):
     attended = with_recovery_option(draft_of(PAIR + own), is_wanted=False)
     policy = policy_of(attended)

@@ -31,6 +31,7 @@ def clusters(request, tmp_path):
     return (first, "main"), (configure(tmp_path / "b.yaml", main="192.0.2.21"), "main")
 
 
+@pytest.mark.long
 def test_each_cluster_finds_its_own_host(clusters):
     first, second = clusters
     record_of(*first).add(KEY, "root@a1")
@@ -40,6 +41,7 @@ def test_each_cluster_finds_its_own_host(clusters):
     assert [record_of(*c).target_of("pg1") for c in clusters] == ["root@a1", "root@b1"]
 
 
+@pytest.mark.long
 def test_ambiguous_change_of_an_earlier_release_is_kept_but_not_used(clusters, tmp_path):
     Record(Shell(""), str(tmp_path)).add(KEY, "root@a1")
     assert [record_of(*cluster).target_of("pg1") for cluster in clusters] == ["", ""]

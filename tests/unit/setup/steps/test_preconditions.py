@@ -135,6 +135,7 @@ FRAGMENTS = ("", "'", "\n", "²", "[1]", "2026-99-99", "-1", "{", "=", "\udcff",
 
 
 @pytest.mark.parametrize("text", [PATRONI, REPMGR, lines() + "watched=/data\n"])
+@pytest.mark.long
 def test_damaged_input_is_parsed_or_refused_without_another_exception(text):
     generator = random.Random(1)
     for _ in range(300):

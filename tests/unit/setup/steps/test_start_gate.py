@@ -71,6 +71,7 @@ def local_gate(tmp_path):
     return gate_of(server, host, host_state_dir=str(tmp_path / "state"))
 
 
+@pytest.mark.long
 def test_step_installs_registers_and_removes_the_gate(local_gate, tmp_path):
     step, script = local_gate.step(), tmp_path / "failoverd-start-gate"
     assert run(step.look).returncode == 8

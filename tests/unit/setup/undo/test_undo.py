@@ -118,6 +118,7 @@ def test_changed_file_is_kept_and_a_second_undo_needs_no_daemon(tmp_path):
     assert (undo(tmp_path).exit_code, list(tmp_path.iterdir())) == (0, [])
 
 
+@pytest.mark.long
 def test_undo_removes_only_setups_hba_rules_while_the_server_is_stopped(tmp_path):
     file, (member, _) = tmp_path / "pg_hba.conf", pair()
     file.write_text("local all all peer\n")
@@ -205,6 +206,7 @@ def test_keeper_stays_while_commits_may_wait_for_it(tmp_path, order, monkeypatch
 
 
 @pytest.mark.parametrize("sql", [{}, {"standbys": []}])
+@pytest.mark.long
 def test_plan_warns_if_commits_depend_on_the_daemons_own_keeper(tmp_path, monkeypatch, sql):
     survey = survey_of_unwritable_primary(tmp_path, **sql)
     monkeypatch.setattr("failoverd.setup.undo.undo.survey_nodes", lambda *_: survey)
@@ -212,6 +214,7 @@ def test_plan_warns_if_commits_depend_on_the_daemons_own_keeper(tmp_path, monkey
     assert ("its commits wait from the daemon's stop" in undo(tmp_path).output) == bool(sql)
 
 
+@pytest.mark.long
 def test_host_keys_of_setup_and_add_are_listed_and_removed_as_one_change(tmp_path):
     file = tmp_path / "known_hosts"
     file.write_text("mine 0\n")
@@ -231,6 +234,7 @@ def test_plan_begins_with_a_warning_if_the_daemon_answers_health_checks(tmp_path
     assert "will refuse all connections, because its checks on port 8001" in first
 
 
+@pytest.mark.long
 def test_output_has_the_effect_one_list_and_a_verdict(tmp_path):
     make(tmp_path, config_step(tmp_path))
     first, *middle, last = undo(tmp_path).output.strip().splitlines()
