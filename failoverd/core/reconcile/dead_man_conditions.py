@@ -111,7 +111,7 @@ def wanted_ttl_s(machine: Machine, dead_man: DeadManPolicy) -> float:
 def _hears_primary(machine: Machine, standby: NodeName) -> bool:
     """Return whether WAL or a keepalive has just arrived. A cut stream looks alive for a minute."""
     server = machine.view.server(standby)
-    age_s = server and server.receiver and server.receiver.message_age_s
+    age_s = server.receiver.message_age_s if server and server.receiver else None
     return age_s is not None and age_s < HEARD_WITHIN_S
 
 
