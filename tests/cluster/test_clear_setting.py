@@ -40,7 +40,7 @@ def paste(command, server):
     ],
 )
 @pytest.mark.parametrize("binaries", servers.each_major())
-@pytest.mark.sampled(4)
+@pytest.mark.campaign
 async def test_command_releases_commits(installations, binaries, setting, statements):
     if statements and binaries.major < 17:
         pytest.skip("login event triggers and allow_alter_system exist from PostgreSQL 17")

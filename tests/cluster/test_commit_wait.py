@@ -40,6 +40,7 @@ async def poll_until(probe: SqlProbe, condition):
 
 
 @pytest.mark.parametrize("binaries", servers.each_major())
+@pytest.mark.campaign
 async def test_commits_are_not_reported_to_wait_until_the_checkpointer_reloads(
     installations, binaries
 ):

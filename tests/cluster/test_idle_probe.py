@@ -82,7 +82,7 @@ async def idle(binaries, installations, work_dir, running):
 
 
 @with_each_major
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 async def test_idle_server_writes_no_wal_and_logs_one_line_for_each_connection_test(idle):
     logged = len(idle.server.log.read_text())
     rounds = [await idle.poll() for _ in range(5)]
@@ -164,6 +164,7 @@ async def test_unflushed_commit_causes_a_write(idle):
     assert (await idle.poll()).write.ok
 
 
+@pytest.mark.campaign
 async def test_stuck_statement_causes_a_write_and_an_idle_session_does_not(idle):
     holder, waiter = await idle.application(), await idle.application()
     await holder.run("select pg_advisory_lock(1)", timeout_s=TIMEOUT_S)

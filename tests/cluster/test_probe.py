@@ -130,6 +130,7 @@ async def test_poll_uses_only_the_open_session_between_new_connections(pair):
     await primary.close()
 
 
+@pytest.mark.campaign
 async def test_terminated_session_is_reopened(pair):
     primary = probe(node(pair, pair.primary))
     await poll(primary)
@@ -155,6 +156,7 @@ async def test_new_connection_is_tried_early_while_the_open_session_hangs(pair, 
     await primary.close()
 
 
+@pytest.mark.campaign
 async def test_killed_server_refuses_and_hung_server_times_out(pair):
     primary = probe(node(pair, pair.primary))
     await poll(primary)
@@ -206,6 +208,7 @@ async def test_safeguards_are_verified_although_the_primary_is_always_in_doubt(p
     await node_probe.close()
 
 
+@pytest.mark.campaign
 async def test_routine_poll_creates_no_reference_cycles(pair):
     """With a thousand clusters, garbage collection pauses would delay the polls."""
     primary = probe(node(pair, pair.primary))
@@ -334,6 +337,7 @@ def make_slow_to_start(server) -> None:
     servers.start(server)
 
 
+@pytest.mark.campaign
 async def test_sql_and_host_agree_on_the_start_time_after_a_slow_start(primary):
     make_slow_to_start(primary)
     started = "select floor(extract(epoch from pg_postmaster_start_time()))"
@@ -350,6 +354,7 @@ async def test_sql_and_host_agree_on_the_start_time_after_a_slow_start(primary):
     await node_probe.close()
 
 
+@pytest.mark.campaign
 async def test_slot_of_a_standby_that_has_not_streamed_shows_its_retained_wal(pair):
     standby = pair.servers[1]
     postgres.sql(standby, "select pg_create_physical_replication_slot('kept', true);")

@@ -49,6 +49,7 @@ def hung_wal_disk(server):
         yield
 
 
+@pytest.mark.campaign
 async def test_commits_that_need_no_disk_do_not_hide_a_hung_one(server):
     probe = SqlProbe(address_of(server), monotonic, lambda: None)
     traffic = (

@@ -125,6 +125,7 @@ def test_demo_configuration_ignores_other_managers_on_this_machine(checked, tmp_
             process.kill()
 
 
+@pytest.mark.campaign
 def test_missing_grant_is_detected_and_fixed_by_the_printed_sql(checked):
     checked.sql("pg1", "revoke pg_monitor from failoverd;")
     finding = checked.detect_and_fix("privileges", "pg1")
@@ -155,6 +156,7 @@ def test_slot_missing_on_the_primary_fails_the_streaming_check(checked):
     assert checked.verdict("slots", "pg2") == "pass"
 
 
+@pytest.mark.campaign
 def test_standby_left_frozen_is_detected_and_fixed(checked):
     checked.sql(
         "pg2",

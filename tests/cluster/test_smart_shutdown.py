@@ -75,7 +75,7 @@ class EndOfTestError(Exception):
     pass
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 async def test_watcher_and_keeper_leave_after_the_last_application_and_stay_armed(pair, work_dir):
     primary, standby = pair
     async with gated_primary(primary) as gated:

@@ -26,6 +26,7 @@ def cluster(request, installations):
         yield cluster
 
 
+@pytest.mark.campaign
 async def test_wait_in_commit_prepared_is_identified(cluster):
     primary = cluster.pg1
     for name in "ab":
@@ -46,6 +47,7 @@ async def test_wait_in_commit_prepared_is_identified(cluster):
                 assert (await poll()).waiting_xid not in (None, first)
 
 
+@pytest.mark.campaign
 async def test_age_of_a_wait_is_that_of_its_statement_and_not_of_its_transaction(cluster):
     require(cluster.pg1, "absent")
     async with sql_probe(cluster.pg1) as poll:
@@ -56,6 +58,7 @@ async def test_age_of_a_wait_is_that_of_its_statement_and_not_of_its_transaction
             assert 0 < (await poll()).waiting_s < time.monotonic() - began - 1
 
 
+@pytest.mark.campaign
 async def test_age_of_a_wait_omits_the_earlier_transactions_of_a_procedure(cluster):
     require(cluster.pg1, "absent")
     async with sql_probe(cluster.pg1) as poll:
@@ -67,6 +70,7 @@ async def test_age_of_a_wait_omits_the_earlier_transactions_of_a_procedure(clust
 
 
 @pytest.mark.parametrize("by", ["poll", "host"])
+@pytest.mark.campaign
 async def test_weaker_setting_releases_commits_although_the_standby_is_idle(cluster, by):
     primary, weaker = cluster.pg1, "ANY 1 (pg2, absent)"
     require(primary, "ANY 2 (pg2, absent)")

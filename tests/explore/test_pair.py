@@ -22,7 +22,7 @@ SCENARIOS = {
 @pytest.mark.parametrize("name", SCENARIOS)
 @pytest.mark.long
 @pytest.mark.timeout(900)
-@pytest.mark.sampled(3)
+@pytest.mark.campaign
 def test_two_independent_daemons_violate_no_invariant(name):
     budget, total, deep = SCENARIOS[name]
     found = explore(policy_of(1), budget, total, standbys=1, deep=deep)

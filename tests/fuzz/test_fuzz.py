@@ -73,6 +73,7 @@ def test_mutated_journal_record_is_rejected_or_round_trips(journaled, data):
     assert loads(Machine, again) == machine
 
 
+@pytest.mark.campaign
 def test_deeply_nested_input_is_rejected_with_short_error():
     for text in ("[" * 100_000, '{"a":' * 100_000):
         with pytest.raises(RecordError) as refused:

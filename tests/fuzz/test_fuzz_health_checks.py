@@ -45,6 +45,7 @@ def expected_status(data):
 
 @pytest.mark.parametrize("shell", ["sh", "bash --posix"])
 @pytest.mark.parametrize("count", [100, pytest.param(5000, marks=pytest.mark.campaign)])
+@pytest.mark.campaign
 def test_both_parsers_agree_and_no_request_has_an_effect(tmp_path, shell, count):
     program = tmp_path / "responder"
     names = ("bin_dir", "socket_dir", "port", "role", "passfile", "cache_file")

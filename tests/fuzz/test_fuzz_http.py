@@ -188,7 +188,7 @@ def test_arbitrary_body_gets_json_reply(control, verb, body, kind):
 
 @BOUNDED
 @given(st.binary(max_size=200) | st.binary(max_size=80).map(lambda b: b"GET /" + b + b"\r\n\r\n"))
-@pytest.mark.long
+@pytest.mark.campaign
 def test_malformed_request_does_not_stop_the_server(control, request_bytes):
     path, _ = control
     exchange(path, request_bytes, say_no_more=True)

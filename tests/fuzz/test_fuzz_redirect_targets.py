@@ -134,6 +134,7 @@ def pooler(port: int, limit: str = "100ms") -> PgBouncer:
 @example(said=row_description(*NAMES) + message(b"D", b"\x00\x02\x7f\xff\xff\xff") + READY)
 @example(said=row_description(*NAMES) + message(b"D", b"") + READY)
 @example(said=message(b"E", b"\xff\xff") + READY)
+@pytest.mark.campaign
 def test_arbitrary_pgbouncer_reply_gives_a_result(console, said):
     console.says = said
     report = exercise(pooler(console.port))
@@ -157,6 +158,7 @@ LINES = st.lists(FIELDS, max_size=26).map(" ".join)
     | st.lists(LINES | st.just(COLUMNS), max_size=5).map(lambda lines: "\n".join(lines).encode())
 )
 @example(said=b"\xff" * 100)
+@pytest.mark.campaign
 def test_arbitrary_haproxy_reply_gives_a_result(server, said):
     server.says = said
     options = {"host": "127.0.0.1", "port": server.port, "backend": "postgres", "timeout": LIMIT}

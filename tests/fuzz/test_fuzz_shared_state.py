@@ -52,6 +52,7 @@ def shared(rng: random.Random, record: Any) -> Machine | None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.campaign
 def test_mutated_shared_machine_never_causes_promotion_without_fence(
     journaled,  # noqa: F811
     seed,

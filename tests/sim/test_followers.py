@@ -23,7 +23,7 @@ def test_primary_reached_only_by_followers_is_partitioned_and_kept():
     assert run_plan(PLANS[ALONE]).failovers == 0
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 def test_follower_scenarios_violate_no_invariant():
     broken = [
         f"{name}: {found}"

@@ -78,6 +78,7 @@ def violation(scenario, defect=None):
         (loss_of_commits_that_did_not_wait, LOSS_NOT_REPORTED, "is proven, and commits"),
     ],
 )
+@pytest.mark.campaign
 def test_scenario_violates_the_invariant_only_with_the_defect(scenario, defect, message):
     assert violation(scenario) == ""
     assert message in forked(lambda: violation(scenario, defect), LIMIT_S)

@@ -21,7 +21,7 @@ def test_synchronized_slot_is_kept(fault):
 
 
 @pytest.mark.parametrize(("fault", "outcome"), [(CRASH, "kept"), (HOST_LOSS, "lost")])
-@pytest.mark.long
+@pytest.mark.campaign
 def test_slot_is_salvaged_if_the_disk_can_be_read(fault, outcome):
     assert outcomes(160004, fault) == [outcome]
 

@@ -12,7 +12,7 @@ SCENARIOS = dict(planned_work_scenarios(plan))
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
-@pytest.mark.sampled(8)
+@pytest.mark.campaign
 def test_rows_are_kept_unless_their_loss_is_unplanned_or_accepted(name):
     simulation = Simulation(SCENARIOS[name])
     outcome = simulation.run()

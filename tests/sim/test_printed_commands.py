@@ -89,7 +89,7 @@ class Trying(Simulation):
         *(pytest.param(NAMES[n::PARTS], id=f"part {n + 1}", marks=SLOW) for n in range(PARTS)),
     ],
 )
-@pytest.mark.long
+@pytest.mark.campaign
 def test_suggested_command_is_accepted(names):
     refused, tried = {}, 0
     for name in names:

@@ -25,7 +25,7 @@ FEW = (1, 2, 3, RECOVERY_SEEDS + 1, KEEPER_SEEDS + 1, *range(DEFAULT_SEEDS, DEFA
 UNATTENDED = dict(unattended_scenarios(plan, 1))
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 def test_first_seeds_violate_no_invariant():
     broken = [(seed, found) for seed in FEW if (found := run(seed).broken)]
     assert broken == []
@@ -53,7 +53,7 @@ def test_watcher_restarts_a_primary_that_crashes_without_a_daemon(absence):
     assert run_plan(scenarios[f"lease: a crash after the {absence}"]).broken == ""
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 def test_blocked_deadline_does_not_cause_a_busy_loop():
     """In this seed a revert is due while no standby can take over."""
     found = run(452)
@@ -69,25 +69,24 @@ def test_blocked_deadline_does_not_cause_a_busy_loop():
         pytest.param(1000766, id="the oldest host program's switch fires before a reboot"),
     ],
 )
-@pytest.mark.long
-@pytest.mark.sampled(3)
+@pytest.mark.campaign
 def test_rare_sequence_violates_no_invariant(seed):
     assert run(seed).broken == ""
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 def test_minimum_outage_allows_for_a_start_after_a_power_off():
     plans = [p for name, p in primary_lease_scenarios(plan, 1) if "races with the fence" in name]
     assert {run_plan(p).broken for p in plans} == {""}
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 def test_the_same_seed_is_the_same_run():
     one, other = run(3), run(3)
     assert one.story == other.story
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 def test_violation_is_shrunk_and_printed_as_a_timeline(monkeypatch):
     """The test installs an invariant that must fail: no node is ever promoted."""
 

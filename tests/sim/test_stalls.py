@@ -23,6 +23,6 @@ def test_stall_violates_no_invariant(name):
 @pytest.mark.parametrize(
     "seed", [6000045, 6000047], ids=["the daemon restarts", "a locked standby crashes"]
 )
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 def test_stall_beside_a_second_fault_violates_no_invariant(seed):
     assert run(seed).broken == ""

@@ -41,8 +41,7 @@ def test_idle_cluster_is_refreshed_and_its_standbys_retain_wal():
 
 @pytest.mark.parametrize("step", ["refresh_limit", "refresh_passfile", "retain_wal"])
 @pytest.mark.parametrize("kind", ["crash", "power loss"])
-@pytest.mark.long
-@pytest.mark.sampled(4)
+@pytest.mark.campaign
 def test_primary_that_fails_during_upkeep_is_replaced_and_its_slot_inherited(step, kind):
     fault = at_step(step, kind, "the first node", 20.0)
     world = after(DRIFT, BACKUP, fault, LATER, failovers=1)

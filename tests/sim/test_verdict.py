@@ -68,7 +68,7 @@ class Reporting(Simulation):
         *(pytest.param(NAMES[n::PARTS], id=f"part {n + 1}", marks=SLOW) for n in range(PARTS)),
     ],
 )
-@pytest.mark.long
+@pytest.mark.campaign
 def test_first_line_of_status_is_short_and_names_every_lasting_outage(names):
     lines, outages = {}, 0
     for name in names:

@@ -47,7 +47,7 @@ def test_complete_sequence_is_accepted(monkeypatch):
         ((KEEP_OFF, replace(CONFIRM, command="failoverd resume")), "failoverd is not paused"),
     ],
 )
-@pytest.mark.long
+@pytest.mark.campaign
 def test_wrong_sequence_is_rejected(monkeypatch, steps, message):
     assert message in verdict(monkeypatch, steps)
 

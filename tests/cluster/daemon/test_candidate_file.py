@@ -68,6 +68,7 @@ def test_change_of_the_daemon_section_needs_a_restart_and_hides_secrets(candidat
     assert (running["needs_restart"], running["reload_refusal"]) == (True, None)
 
 
+@pytest.mark.campaign
 def test_missing_secret_file_would_refuse_a_reload_but_leaves_the_file_valid(candidate, tmp_path):
     running = comparison(candidate({"sql": {"password_file": f"{tmp_path}/none"}}))
     assert f"{tmp_path}/none cannot be read" in running["reload_refusal"]

@@ -57,6 +57,7 @@ def test_status_shows_roles_lag_and_the_failover_candidate(running):
     assert document["nodes"]["pg1"]["slots"] == []
 
 
+@pytest.mark.campaign
 def test_status_watch_prints_each_state_change_to_a_pipe(running):
     command = [sys.executable, "-m", "failoverd", "-c", str(running.config), "status", "--watch"]
     with subprocess.Popen([*command, "--json"], stdout=subprocess.PIPE, text=True) as watching:
@@ -103,6 +104,7 @@ def test_readiness_and_worst_case_outage_appear_in_status_and_metrics(running):
     assert "Worst-case outage" not in running.place.joinpath("daemon.log").read_text()
 
 
+@pytest.mark.campaign
 def test_pause_lasts_until_resume_and_both_are_recorded_as_events(running):
     assert running.failoverd("pause", "--reason", "new switch").returncode == 0
     assert running.daemon.status()["state"] == "paused"
@@ -124,6 +126,7 @@ def test_pause_lasts_until_resume_and_both_are_recorded_as_events(running):
     assert (pause["state"], events[-1]["state"]) == ("paused", "watching")
 
 
+@pytest.mark.campaign
 def test_pause_with_a_duration_expires(running):
     assert running.failoverd("pause", "--for", "1s").returncode == 0
     wait_for(lambda: running.daemon.status().get("state") == "watching", "it has resumed")
@@ -156,6 +159,7 @@ def test_confirm_fenced_is_refused_if_the_primary_is_healthy(running):
     assert "pg1 is healthy" in refused.stderr
 
 
+@pytest.mark.campaign
 def test_reload_rejects_an_invalid_configuration_and_keeps_watching(running):
     assert running.failoverd("reload").returncode == 0
     text = running.config.read_text()
@@ -236,12 +240,14 @@ def test_password_is_not_in_log_status_or_process_arguments(running):
     assert password.encode() not in arguments
 
 
+@pytest.mark.campaign
 def test_second_daemon_on_the_same_state_directory_is_refused(running):
     second = running.failoverd("run")
     assert second.returncode == 1
     assert "in use by another failoverd" in second.stdout
 
 
+@pytest.mark.campaign
 def test_cli_without_a_daemon_names_the_socket_and_the_start_command(tmp_path):
     result = subprocess.run(
         [sys.executable, "-m", "failoverd", "--socket", str(tmp_path / "none"), "status"],
@@ -266,6 +272,7 @@ def test_invalid_configuration_exits_with_78_and_a_hint(tmp_path):
         assert "Traceback" not in result.stderr
 
 
+@pytest.mark.campaign
 def test_global_options_work_before_and_after_the_command(running):
     config = str(running.config)
     for arguments in (
@@ -306,6 +313,7 @@ def test_cli_does_not_import_slow_libraries_at_startup():
 
 
 @pytest.mark.parametrize("major", [13, 15, 16, 18])
+@pytest.mark.campaign
 def test_grants_are_least_privilege_for_each_version(major):
     environment = {**os.environ}
     result = subprocess.run(
@@ -317,6 +325,7 @@ def test_grants_are_least_privilege_for_each_version(major):
     assert ("pg_use_reserved_connections" in result.stdout) == (major >= 16)
 
 
+@pytest.mark.campaign
 def test_schema_command_prints_json():
     result = subprocess.run(
         [sys.executable, "-m", "failoverd", "schema"], capture_output=True, text=True, check=True

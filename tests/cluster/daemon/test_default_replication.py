@@ -93,6 +93,7 @@ def cluster():
         yield running
 
 
+@pytest.mark.campaign
 def test_cluster_of_0_5_0_stays_asynchronous_until_its_file_converts_it(cluster):
     package = package_before()
     assert "lose" not in cluster.start(package)["headline"][1]
@@ -131,6 +132,7 @@ def test_written_value_of_0_5_0_gets_no_keeper_and_stalls_nothing(cluster, mode)
     assert cluster.setting() == 'ANY 1 ("pg2")'
 
 
+@pytest.mark.campaign
 def test_operators_value_replaces_the_default_and_outlasts_a_restart(cluster):
     cluster.start()
     wait_until(lambda: pairs.is_keeper_synchronous(cluster.pair), 30, "the keeper acknowledges")
@@ -175,6 +177,7 @@ def test_daemon_without_its_journal_recognizes_its_value_and_falls_back(cluster)
     cluster.commit(1)
 
 
+@pytest.mark.campaign
 def test_keeper_that_cannot_log_in_stalls_nothing_and_its_fix_is_named(cluster):
     cluster.pair.replication_file.write_text("wrong\n")
     cluster.start()

@@ -14,7 +14,7 @@ from tests.cluster.harness.demo_pair import demo_pair
 from tests.support.waiting import wait_until
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 def test_second_daemon_exits_with_a_plain_text_error_on_a_terminal():
     with demo_pair() as (place, _, config, port):
         document = yaml.safe_load(config.read_text())

@@ -61,6 +61,7 @@ def two_offline(tmp_path):
     assert daemon.exit_status == 0
 
 
+@pytest.mark.campaign
 def test_sigusr1_with_several_clusters_is_refused_with_the_command_to_use(two_offline):
     daemon = two_offline.daemon
     daemon.process.send_signal(signal.SIGUSR1)
@@ -69,6 +70,7 @@ def test_sigusr1_with_several_clusters_is_refused_with_the_command_to_use(two_of
     assert daemon.get("/readyz") is None
 
 
+@pytest.mark.campaign
 def test_command_in_a_problem_works_when_pasted(two_offline):
     two_offline.failoverd("pause", "--cluster", "two", "--no-wait")
     wait_for(lambda: two_offline.known()["two"]["state"] == "paused", "it is paused")

@@ -45,6 +45,7 @@ def assert_refused(result, server, text):
     assert postgres.processes(server) == ()
 
 
+@pytest.mark.campaign
 async def test_killed_servers_come_back_in_their_roles_and_repeating_is_harmless(primary, standby):
     context = effect_context(primary, standby)
     replicate(primary, standby, "create table kept as select 1;")
@@ -68,6 +69,7 @@ async def test_primary_is_not_started_beside_a_node_that_was_promoted_and_crashe
     assert_refused(await perform(START_PRIMARY, context), primary, "later timeline 2")
 
 
+@pytest.mark.campaign
 async def test_node_without_data_holds_the_primary_back_only_if_it_has_run(primary, standby):
     context = effect_context(primary, standby)
     crash(standby)
@@ -88,6 +90,7 @@ async def test_primary_that_was_restored_from_a_snapshot_is_not_started(primary,
     assert_refused(await perform(START_PRIMARY, context), primary, "restored from a snapshot")
 
 
+@pytest.mark.campaign
 async def test_primary_is_not_started_beside_a_silent_node_unless_that_is_allowed(primary, standby):
     context = having_seen_the_standby(effect_context(primary, standby))
     crash(primary)

@@ -20,6 +20,7 @@ SEGMENT = "select pg_walfile_name(pg_current_wal_insert_lsn())"
 
 
 @pytest.mark.parametrize("binaries", servers.each_major())
+@pytest.mark.campaign
 async def test_commits_still_wait_after_the_old_primary_has_connected(
     installations, binaries, work_dir, running
 ):

@@ -143,6 +143,7 @@ async def test_copy_that_is_not_replayed_past_the_fork_does_not_count(cluster, m
     assert "would discard the rest" in result.evidence.sentence
 
 
+@pytest.mark.campaign
 async def test_standby_with_another_history_of_that_timeline_gets_no_wal(cluster):
     hold_back(cluster["pg3"])
     s = lose_successor(cluster, cluster["pg3"])
@@ -154,7 +155,7 @@ async def test_standby_with_another_history_of_that_timeline_gets_no_wal(cluster
 
 
 @pytest.mark.parametrize("cluster", TWO_MAJORS, indirect=True, ids=lambda b: str(b.major))
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 async def test_placeholders_raise_the_timeline_and_standbys_can_follow(cluster):
     pg2, pg3 = cluster["pg2"], cluster["pg3"]
     postgres.stop(cluster.pg1)
@@ -194,7 +195,7 @@ def follow(standby, primary):
 
 
 @pytest.mark.parametrize("undo", ["thaw", "retire", "start"])
-@pytest.mark.sampled(3)
+@pytest.mark.campaign
 async def test_standby_that_is_not_promoted_after_all_follows_the_returning_primary(cluster, undo):
     hold_back(cluster["pg3"])
     s, client = lose_successor(cluster, cluster["pg3"]), host_client(cluster["pg3"])
@@ -220,6 +221,7 @@ def answers(server):
         return False
 
 
+@pytest.mark.campaign
 async def test_promotion_before_a_known_fork_names_that_timeline_as_its_parent(cluster):
     """This is why `forks_after_promotion` distrusts a history that is out of order."""
     hold_back(cluster["pg3"])
@@ -240,7 +242,7 @@ async def test_promotion_before_a_known_fork_names_that_timeline_as_its_parent(c
 
 @pytest.mark.parametrize("cluster", TWO_MAJORS, indirect=True)
 @pytest.mark.parametrize("last_statement", ["select 1;", "select pg_switch_wal();", "checkpoint;"])
-@pytest.mark.sampled(4)
+@pytest.mark.campaign
 async def test_replay_position_of_a_promoted_server_is_its_fork(cluster, last_statement):
     postgres.sql(cluster.pg1, last_statement)
     catch_up(cluster["pg2"], cluster.pg1)

@@ -192,6 +192,7 @@ async def test_no_wal_is_retained_for_consumers_under_a_limit_that_does_not_fit(
     assert postgres.sql(server, slots) == "0"
 
 
+@pytest.mark.campaign
 async def test_only_a_limit_that_failoverd_has_set_is_changed(standby):
     assert not await outdated(standby)
     write_as_owner(standby, RECORD, 99999998)
@@ -206,6 +207,7 @@ async def test_only_a_limit_that_failoverd_has_set_is_changed(standby):
     wait_until(lambda: int(postgres.sql(standby, LIMIT)) < 99999997, "the limit is lowered")
 
 
+@pytest.mark.campaign
 async def test_blocked_wal_sender_does_not_keep_the_limit_from_taking_effect(primary, standby):
     postgres.sql(primary, "select pg_create_physical_replication_slot('lost', true);")
     set_setting(standby, "primary_slot_name", "lost")

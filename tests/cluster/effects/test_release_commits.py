@@ -57,6 +57,7 @@ def await_releasers(server, count):
     servers.wait_until(lambda: postgres.sql(server, RELEASERS) == str(count), f"{count} sessions")
 
 
+@pytest.mark.campaign
 async def test_waiting_and_later_commits_succeed_during_a_checkpoint(primary):
     with busy_checkpointer(primary), session(primary, INSERT) as client:
         await_waiters(primary)

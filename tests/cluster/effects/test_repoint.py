@@ -359,6 +359,7 @@ async def test_promote_prepare_and_repoint_work_on_other_major_versions(installa
 
 
 @pytest.mark.parametrize(("sslmode", "falls_back"), [("prefer", True), ("verify-ca", False)])
+@pytest.mark.campaign
 async def test_fallback_login_never_verifies_less(failed_over, sslmode, falls_back):
     context = effect_context(failed_over.pg2)
     node = context.nodes[PG2]

@@ -66,7 +66,7 @@ async def lacking(context, *, archives=False):
     return (await secure_consumers(attempt, [PG2], Instant(0.0), archives=archives)).get(PG2, "")
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 async def test_slot_follows_the_consumer_and_is_inherited(pair):
     primary, standby = pair
     context = context_of(pair, "vault")
@@ -96,7 +96,7 @@ async def test_slot_follows_the_consumer_and_is_inherited(pair):
     assert (standby.data_dir / "pg_wal" / needed).exists()
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 async def test_wal_that_a_standby_does_not_retain_is_named(pair):
     primary, standby = pair
     context = context_of(pair, "vault")
@@ -127,6 +127,7 @@ async def test_wal_that_a_standby_does_not_retain_is_named(pair):
     assert "pg2 could not be verified to retain" in await lacking(context_of(pair), archives=True)
 
 
+@pytest.mark.campaign
 async def test_slot_does_not_take_over_a_consumers_hold_on_vacuum(pair):
     primary, standby = pair
     postgres.sql(primary, CREATE)

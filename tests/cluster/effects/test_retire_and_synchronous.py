@@ -49,6 +49,7 @@ async def calibrated(context, server):
     )
 
 
+@pytest.mark.campaign
 async def test_hung_standby_with_pending_promotion_is_stopped_and_restarts_as_standby(
     cluster,
 ):
@@ -118,6 +119,7 @@ async def test_retire_fails_on_an_uncalibrated_host(cluster):
 
 
 @pytest.mark.parametrize("managed", [True, False], ids=["by its role", "by its host"])
+@pytest.mark.campaign
 async def test_synchronous_standby_names_are_set_on_primary_and_hot_standby(cluster, managed):
     primary, standby = cluster.pg1, cluster[HEALTHY]
     role = f"watcher_{managed}".lower()

@@ -124,6 +124,7 @@ async def test_standby_in_the_same_segment_gets_only_the_missing_pages(dead):
     assert "copied from pg1" in result.evidence.sentence
 
 
+@pytest.mark.campaign
 async def test_large_lag_is_copied_by_segment_and_complete_segments_are_marked_done(dead):
     s = dead["whole"]
     with servers.foreign_history_file(s.standby):
@@ -352,7 +353,7 @@ async def one_bit_wrong(blocks):
     ],
     ids=["cut off", "one bit wrong"],
 )
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 async def test_truncated_or_corrupt_transfer_leaves_the_standby_unchanged(dead, name, tamper, why):
     s = dead[name]
     position = await s.freeze()
@@ -370,6 +371,7 @@ async def test_truncated_or_corrupt_transfer_leaves_the_standby_unchanged(dead, 
     assert_nothing_lost(s, result)
 
 
+@pytest.mark.campaign
 async def test_retry_after_interruption_resumes_after_the_received_wal(dead):
     s = dead["resumed"]
     position = await s.freeze()

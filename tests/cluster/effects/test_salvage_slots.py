@@ -55,6 +55,7 @@ async def salvaged(s, *slots):
     return {fate.name: fate.why for fate in result.fates}
 
 
+@pytest.mark.campaign
 async def test_transaction_that_overlaps_the_restart_position_is_delivered(s):
     """Without pg_logical/snapshots, decoding would skip the commit of 102."""
     postgres.sql(s.primary, "begin; insert into t values (100); prepare transaction 'a';")
@@ -74,6 +75,7 @@ async def test_transaction_that_overlaps_the_restart_position_is_delivered(s):
     assert all(f"a[bigint]:{row} " in changes for row in (101, 102))
 
 
+@pytest.mark.campaign
 async def test_slots_that_cannot_be_saved_do_not_affect_the_others(s):
     oldest = postgres.sql(s.primary, "select pg_walfile_name(pg_current_wal_lsn());")
     switch_wal(s.primary)
@@ -94,6 +96,7 @@ async def test_slots_that_cannot_be_saved_do_not_affect_the_others(s):
     assert postgres.sql(s.standby, SLOTS) == ""
 
 
+@pytest.mark.campaign
 async def test_standby_is_not_restarted_for_a_copy_that_times_out_or_cannot_work(s):
     switch_wal(s.primary)
     pid, limits = postgres.postmaster_pid(s.crash().standby), s.limits
@@ -114,6 +117,7 @@ async def test_standby_restarts_with_the_slot_although_its_archive_hangs(s):
     assert s.promoted() == s.wanted
 
 
+@pytest.mark.campaign
 async def test_standby_that_rejects_the_slot_is_started_without_it(s):
     state = s.crash().primary.data_dir / "pg_replslot" / "cdc" / "state"
     state.write_bytes(state.read_bytes().replace(b"cdc", b"cdx"))  # This breaks its checksum.
@@ -197,6 +201,7 @@ async def test_backlog_of_an_idle_slot_does_not_delay_a_current_one(s):
     assert [str(fate.outcome) for fate in result.fates] == ["lost", "kept"]
 
 
+@pytest.mark.campaign
 async def test_copy_does_not_wait_for_the_standbys_next_look_at_its_wal(s):
     """A detached standby looks for the salvaged WAL only once in wal_retrieve_retry_interval."""
     with_settings(s.standby, wal_retrieve_retry_interval="1h", primary_conninfo="")

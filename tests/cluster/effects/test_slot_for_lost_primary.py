@@ -32,6 +32,7 @@ RETAINING = "select slot_name from pg_replication_slots where restart_lsn is not
     ],
     ids=["own-limit", "small-limit", "unlimited", "oversized", "no-slots"],
 )
+@pytest.mark.campaign
 async def test_lost_primary_gets_a_slot_only_if_that_is_harmless(
     installation, work_dir, running, settings, why_not
 ):

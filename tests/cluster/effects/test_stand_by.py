@@ -54,6 +54,7 @@ async def test_node_is_started_only_once_its_tablespace_is_mounted(server):
 
 
 @pytest.mark.parametrize("is_guarded", [True, False])
+@pytest.mark.campaign
 async def test_node_with_a_hanging_archive_starts_without_it_until_it_is_frozen(server, is_guarded):
     postgres.sql(server, "alter system set restore_command = 'sleep 600';")
     settings = server.data_dir / "postgresql.auto.conf"
@@ -70,6 +71,7 @@ async def test_node_with_a_hanging_archive_starts_without_it_until_it_is_frozen(
     assert "restore_command = 'sleep 600'" in settings.read_text()
 
 
+@pytest.mark.campaign
 async def test_node_under_its_guard_is_restarted_to_end_a_hanging_restore_command(server):
     context = await crash_and_fence(server)
     await perform(STAND_BY, context)

@@ -39,6 +39,7 @@ def consuming(primary, name, program, *arguments):
 
 @pytest.mark.long
 @pytest.mark.parametrize("binaries", servers.each_major())
+@pytest.mark.campaign
 async def test_stop_disconnects_hung_consumers_but_no_healthy_one(
     installations, binaries, tmp_path
 ):

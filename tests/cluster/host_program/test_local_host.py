@@ -29,6 +29,7 @@ def _shell(command, text):
 
 
 @pytest.mark.parametrize("shell", SHELLS)
+@pytest.mark.campaign
 async def test_program_behaves_the_same_in_every_shell(primary, shell):
     client = host_client(primary)
     facts = await client.facts()

@@ -47,6 +47,7 @@ def assert_log_is_clean_and_on(server, level="warning"):
 
 
 @pytest.mark.parametrize("is_inherited", [False, True])
+@pytest.mark.campaign
 async def test_end_of_a_hold_does_not_log_restore_command(standby, is_inherited):
     postgres.stop(standby)
     name = "postgresql.conf" if is_inherited else "postgresql.auto.conf"
@@ -65,6 +66,7 @@ async def test_end_of_a_hold_does_not_log_restore_command(standby, is_inherited)
 
 
 @pytest.mark.parametrize("command", [b"false", b"false caf\xe9"], ids=["ASCII", "Latin-1"])
+@pytest.mark.campaign
 async def test_secret_is_never_sent_as_a_statement(standby, command):
     postgres.stop(standby)
     inherit(standby, "log_statement = all")
@@ -77,6 +79,7 @@ async def test_secret_is_never_sent_as_a_statement(standby, command):
     assert_log_is_clean_and_on(standby)
 
 
+@pytest.mark.campaign
 async def test_end_of_a_hold_returns_restore_command_despite_an_error_in_its_file(standby):
     postgres.stop(standby)
     inherit(standby, as_line("restore_command", COMMAND))
@@ -174,6 +177,7 @@ async def test_secret_that_an_operator_has_not_reloaded_is_not_logged(primary, s
 
 
 @pytest.mark.parametrize("reload", [reload_to_reconnect, reload_in_a_step_of_setup])
+@pytest.mark.campaign
 async def test_muting_does_not_write_the_settings_during_another_action(primary, standby, reload):
     inherit(standby, as_line("restore_command", COMMAND))
     lock = os.open(standby.data_dir, os.O_RDONLY)

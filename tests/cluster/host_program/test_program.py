@@ -268,7 +268,7 @@ async def test_unrelated_process_named_in_a_stale_pid_file_is_not_killed(
 
 
 @pytest.mark.parametrize("verb", ["guard", "unguard", "stop", "start", "freeze", "thaw", "promote"])
-@pytest.mark.sampled(4)
+@pytest.mark.campaign
 async def test_actions_require_system_identifier_epoch_and_deadline(primary, verb):
     client = host_client(primary)
     more = {"mode": "immediate"}

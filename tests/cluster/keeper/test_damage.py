@@ -54,7 +54,7 @@ async def filled(keeper, server):
     "loss",
     [pytest.param(n, marks=() if n == "directory-removed" else pytest.mark.long) for n in LOSSES],
 )
-@pytest.mark.sampled(4)
+@pytest.mark.campaign
 async def test_loss_while_streaming_is_repaired_under_a_new_name(shared, keeper, loss):
     begin, name = await filled(keeper, shared)
 
@@ -90,7 +90,7 @@ async def test_detached_keeper_with_a_torn_end_offers_the_rest_without_its_name(
     await keeper.assert_holds(shared, begin)
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 async def test_segment_truncated_after_its_wal_keeps_the_name(shared, keeper):
     while not 0 < (begin := write_wal(shared, 100_000)) % MB < MB // 2:
         pass
@@ -105,7 +105,7 @@ async def test_segment_truncated_after_its_wal_keeps_the_name(shared, keeper):
 
 
 @pytest.mark.parametrize("is_torn", [False, pytest.param(True, marks=pytest.mark.long)])
-@pytest.mark.long
+@pytest.mark.campaign
 async def test_after_a_power_cut_the_end_is_where_pg_waldump_finds_it(shared, keeper, is_torn):
     begin, name = await filled(keeper, shared)
     await keeper.detach()

@@ -25,6 +25,7 @@ WAITING = "select count(*) from pg_stat_activity where wait_event = 'SyncRep'"
 
 
 @pytest.mark.parametrize("limit", ["max-size", "disk", "disk-with-one-segment"])
+@pytest.mark.campaign
 async def test_full_keeper_acknowledges_again_once_it_may_drop(primary, keeper, work_dir, limit):
     with contextlib.ExitStack() as cleanup:
         disk = (
@@ -51,6 +52,7 @@ async def test_full_keeper_acknowledges_again_once_it_may_drop(primary, keeper, 
         await asyncio.to_thread(write_wal, primary, 3 * MB)
 
 
+@pytest.mark.campaign
 async def test_keeper_that_may_drop_does_not_fetch_a_backlog_that_would_not_fit(primary, keeper):
     with link_to(primary.port, MB // 2) as link:
         source = source_of(primary, port=link.port)

@@ -32,7 +32,7 @@ def cut_wal(server, position):
 
 @pytest.mark.parametrize("behind_bytes", [0, 1000, 3 * MB])
 @pytest.mark.parametrize("switches", [1, 2])
-@pytest.mark.sampled(4)
+@pytest.mark.campaign
 async def test_keeper_at_or_behind_the_fork_keeps_its_name(primary, keeper, behind_bytes, switches):
     begin = flushed(primary)
     name = await keeper.follow(primary, keep_from=begin)

@@ -23,6 +23,7 @@ async def outrun(keeper, primary, link):
     return name
 
 
+@pytest.mark.campaign
 async def test_streaming_keeper_skips_what_the_standby_has_and_keeps_the_rest(primary, keeper):
     with link_to(primary.port, SLOW_BYTES_PER_S) as link:
         name = await outrun(keeper, primary, link)
@@ -34,6 +35,7 @@ async def test_streaming_keeper_skips_what_the_standby_has_and_keeps_the_rest(pr
         assert (await keeper.assert_holds(primary, standby_end)).name == name
 
 
+@pytest.mark.campaign
 async def test_skip_keeps_the_start_of_a_record_that_the_standby_has_in_part(primary, keeper):
     """After a restart, a standby reports only the end of its last complete record."""
     with link_to(primary.port, SLOW_BYTES_PER_S) as link:

@@ -125,6 +125,7 @@ async def test_nothing_is_acknowledged_until_the_stored_wal_has_matched(server, 
 
 
 @pytest.mark.parametrize("answers", [{"login": b""}, {}], ids=["login", "stream"])
+@pytest.mark.campaign
 async def test_silent_server_is_left_and_tried_again(server, keeper, answers):
     server.answers = answers
     keeper.send(source=server.source)

@@ -16,12 +16,12 @@ from tests.cluster.harness.keeper import running_keeper
 from tests.cluster.harness.servers import state_letter
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.long
+
 PARENT = """
 import asyncio, sys
 from failoverd.keeper.control import Order
 from failoverd.transport.keeper import KeeperProcess
-
-pytestmark = pytest.mark.long
 
 async def main():
     keeper = KeeperProcess()

@@ -44,6 +44,7 @@ RARE = ("count-raised", "killed", "no-slot", "slot-freed")
 @pytest.mark.parametrize(
     "case", ["connected", *(pytest.param(case, marks=pytest.mark.campaign) for case in RARE)]
 )
+@pytest.mark.campaign
 async def test_reconnected_keeper_is_no_quorum_of_two(primary, keeper, case):
     if case in ("no-slot", "slot-freed"):
         sql(primary, FILL_SLOTS)

@@ -67,6 +67,7 @@ def service(work_dir):
     service.stop()
 
 
+@pytest.mark.campaign
 async def test_keeper_keeps_its_connection_from_one_daemon_to_the_next(service, shared):
     begin = flushed(shared)
     first = await service.leave_following(shared, keep_from=begin)
@@ -101,6 +102,7 @@ async def test_replaced_keeper_continues_without_a_daemon_until_its_order_is_gon
     await until(lambda: not sql(shared, SENDER), "the keeper ends")
 
 
+@pytest.mark.campaign
 async def test_detachment_holds_when_the_service_missed_it(service, shared):
     await service.leave_following(shared)
     service.stop()
@@ -127,6 +129,7 @@ async def test_detach_replaces_a_stopped_keeper_of_the_service(service, shared):
         assert (await driver.detach()).name == name
 
 
+@pytest.mark.campaign
 async def test_keeper_without_a_daemon_releases_only_what_a_standby_has(service, primary, copy_of):
     standby = copy_of(primary, "pg2")
     (standby.data_dir / "standby.signal").touch(0o644)
@@ -150,6 +153,7 @@ async def test_keeper_without_a_daemon_releases_only_what_a_standby_has(service,
     assert await driver.catch_up(primary) == driver.report.name
 
 
+@pytest.mark.campaign
 async def test_keeper_without_a_daemon_does_not_return_to_an_order_to_drop(service, primary):
     begin = flushed(primary)
     async with service.daemon() as driver:
@@ -172,6 +176,7 @@ async def test_keeper_without_a_daemon_does_not_return_to_an_order_to_drop(servi
         assert (await driver.reaches(KeeperState.FULL)).wal.start.bytes <= begin
 
 
+@pytest.mark.campaign
 async def test_keeper_without_a_daemon_detaches_when_a_standby_is_promoted(
     service, primary, copy_of
 ):
@@ -187,6 +192,7 @@ async def test_keeper_without_a_daemon_detaches_when_a_standby_is_promoted(
     assert service.keeper_pid()
 
 
+@pytest.mark.campaign
 async def test_service_leaves_an_order_whose_files_it_cannot_read_to_the_daemon(service, shared):
     driver = await service.leave_following(shared)
     unused = source_of(shared, sslrootcert=str(service.work_dir / "hidden.crt"))
@@ -200,7 +206,7 @@ async def test_service_leaves_an_order_whose_files_it_cannot_read_to_the_daemon(
 
 
 @pytest.mark.parametrize("directory", ["wal", "copy"])
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 async def test_daemon_with_another_state_dir_ends_its_former_keeper(service, shared, directory):
     first, state_dir = await service.leave_following(shared), service.work_dir / "copy"
     former = sql(shared, SENDER)
@@ -217,6 +223,7 @@ async def test_daemon_with_another_state_dir_ends_its_former_keeper(service, sha
     assert unrelated.exists()
 
 
+@pytest.mark.campaign
 async def test_second_service_is_refused(service, shared):
     await service.leave_following(shared)
     with pytest.raises(ServiceError, match="already running"):

@@ -25,6 +25,7 @@ pytestmark = pytest.mark.long
 
 
 @pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "TLS"])
+@pytest.mark.campaign
 async def test_changing_orders_leave_one_login_and_streaming_resumes(primary, keeper, has_tls):
     if has_tls:
         servers.install_certificate(primary)

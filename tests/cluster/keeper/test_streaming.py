@@ -158,6 +158,7 @@ async def test_wal_is_flushed_before_it_is_acknowledged(primary, keeper, work_di
     assert writes >= 20
 
 
+@pytest.mark.campaign
 async def test_kills_at_random_moments_lose_no_acknowledged_position(primary, keeper, work_dir):
     chance, begin = random.Random(44), flushed(primary)
     name = await keeper.follow(primary, keep_from=begin)

@@ -111,6 +111,7 @@ async def test_console_gets_clear_text_only_if_inherited_or_allowed(behind_poole
     [("scram-sha-256", Reach.VERIFIED), ("md5", Reach.VERIFIED), ("plain", Reach.UNVERIFIED)],
     indirect=["behind_pooler"],
 )
+@pytest.mark.campaign
 async def test_pooler_is_verified_unless_it_wants_clear_text(behind_pooler, primary, reach):
     cluster = behind_pooler()
     nodes, targets = nodes_of("main", cluster), redirect_targets(cluster)

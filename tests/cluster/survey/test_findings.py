@@ -53,6 +53,7 @@ def delay_calls(node, monkeypatch, delay_s):
 
 
 @pytest.mark.parametrize("host_s", [0.2, 30], ids=["late answer", "slow answer"])
+@pytest.mark.campaign
 async def test_host_that_is_known_to_be_slow_is_inspected_once(primary, monkeypatch, host_s):
     findings, node = ReadinessFindings(), effect_context(primary).nodes["pg1"]
     await collect(findings, node)
@@ -63,6 +64,7 @@ async def test_host_that_is_known_to_be_slow_is_inspected_once(primary, monkeypa
     assert verbs == ["readiness", "gate_status"]
 
 
+@pytest.mark.campaign
 async def test_slow_login_to_another_host_is_measured_again(primary, monkeypatch):
     findings, node = ReadinessFindings(), effect_context(primary).nodes["pg1"]
     verbs = delay_calls(node, monkeypatch, 0.4)
@@ -70,6 +72,7 @@ async def test_slow_login_to_another_host_is_measured_again(primary, monkeypatch
     assert verbs.count("gate_status") == 2
 
 
+@pytest.mark.campaign
 async def test_trial_that_hangs_on_the_host_keeps_the_problem_that_it_found_before(primary):
     findings, node = ReadinessFindings(), effect_context(primary).nodes["pg1"]
     postgres.sql(primary, "alter system set shared_preload_libraries = absent")

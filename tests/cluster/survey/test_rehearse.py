@@ -169,7 +169,7 @@ async def test_login_uses_the_environment_of_the_running_server(cluster):
     servers.start(pg3)
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 async def test_login_uses_the_client_certificate_with_its_passphrase(cluster):
     pg2, pg3 = cluster["pg2"], cluster["pg3"]
     servers.install_certificate(pg2)
@@ -262,6 +262,7 @@ async def test_shared_memory_beyond_the_hosts_is_a_start_problem(cluster):
         ("cp %p backup:/absent/%f 2>&1 || true", ""),
     ],
 )
+@pytest.mark.campaign
 async def test_standbys_archive_command_is_tested_without_running_it(cluster, command, problem):
     settings = f"archive_mode = on\narchive_command = '{command}'"
     with appended(cluster["pg2"].data_dir / "postgresql.conf", settings):

@@ -89,6 +89,7 @@ async def logs_in(port, user="proven", password=PASSWORD, sslmode=CHANNEL_BINDIN
     return look.ok
 
 
+@pytest.mark.campaign
 async def test_login_survives_renewals_but_no_weaker_answer_is_accepted(server):
     for name, options in KEYS.items():
         renew_certificate(server, *options)

@@ -9,13 +9,13 @@ from failoverd.core.facts.values import NodeName
 from failoverd.transport.fence_agent import act
 from tests.cluster.harness.servers import monotonic
 
+pytestmark = pytest.mark.long
+
 LIBRARY = Path("/usr/share/fence/fencing.py")
 AGENT = """#!/usr/bin/python3
 import sys
 sys.path.append("/usr/share/fence")
 import fencing
-
-pytestmark = pytest.mark.long
 options = fencing.process_input(["ipaddr", "login", "passwd", "no_password"])
 print([options["--username"], options["--password"]])
 """

@@ -24,6 +24,7 @@ async def held(pair):
     await session.close()
 
 
+@pytest.mark.campaign
 async def test_owner_and_borrower_take_turns_and_the_borrower_does_not_close_the_session(held):
     borrowed = held.borrowed()
     answers = await asyncio.gather(
@@ -34,6 +35,7 @@ async def test_owner_and_borrower_take_turns_and_the_borrower_does_not_close_the
     assert (await held.row(QUERY, timeout_s=5.0)).ok
 
 
+@pytest.mark.campaign
 async def test_timeout_while_waiting_for_a_turn_keeps_the_session_usable(held):
     owner = asyncio.create_task(held.row("select 2 as two from pg_sleep(0.7)", timeout_s=10.0))
     await asyncio.sleep(0)

@@ -72,7 +72,7 @@ async def test_user_defined_function_is_never_called(primary):
         "jit_above_cost = 0",
     ],
 )
-@pytest.mark.sampled(4)
+@pytest.mark.campaign
 async def test_server_wide_settings_do_not_break_the_status_query(primary, standby, setting):
     for server in (primary, standby):
         postgres.sql(server, f"alter system set {setting}; select pg_reload_conf();")

@@ -216,6 +216,7 @@ REACH = {"bin_dir": "/nowhere", "port": "5432"}
 
 
 @needs_sshd
+@pytest.mark.campaign
 async def test_concurrent_calls_share_one_connection(sshd, keys, connect, primary):
     host = connect(keys.address(sshd.port))
     client = servers.host_client(primary, host)
@@ -557,6 +558,7 @@ async def test_full_pool_neither_delays_a_call_nor_closes_a_connection_in_use(po
 
 
 @needs_sshd
+@pytest.mark.campaign
 async def test_incident_reopens_closed_connections_and_exempts_them_from_the_limit(pool):
     healthy, *troubled = pool.hosts
     await pool.call_each(healthy, *troubled, healthy)
@@ -613,6 +615,7 @@ async def test_unreadable_key_files_are_not_reported_as_a_host_failure(sshd, key
 
 @needs_sshd
 @pytest.mark.parametrize("most", [1, 2])
+@pytest.mark.campaign
 async def test_low_max_sessions_is_handled_with_more_connections(keys, connect, most):
     sshd = start_sshd(keys, f"MaxSessions {most}")
     host = connect(keys.address(sshd.port))
@@ -826,6 +829,7 @@ async def test_hung_host_times_out_and_is_reconnected_after_it_recovers(sshd, ke
 
 
 @needs_sshd
+@pytest.mark.campaign
 async def test_timeout_of_one_call_does_not_abort_other_calls(sshd, keys, connect):
     host = connect(keys.address(sshd.port))
     assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK

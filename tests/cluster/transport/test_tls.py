@@ -119,6 +119,7 @@ async def test_client_certificate_logs_in_and_server_is_still_verified(server, t
         assert await outcome_of(address_of(server, tmp_path, f"{login}, {sql}")) is expected, sql
 
 
+@pytest.mark.campaign
 async def test_rejected_client_certificate_is_never_mistaken_for_a_failing_server(server, tmp_path):
     for pair in (
         issue("monitor", AUTHORITY, days_left=-1),

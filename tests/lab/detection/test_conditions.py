@@ -24,6 +24,7 @@ def cases() -> Iterator[object]:
         yield pytest.param(condition, id=condition.name, marks=marks)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("condition", tuple(cases()))
 def test_condition_has_expected_diagnosis_and_outcome(pairs, condition):
     try:

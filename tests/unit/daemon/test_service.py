@@ -59,6 +59,7 @@ def started_without_a_socket(tmp_path):
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 
 
+@pytest.mark.campaign
 def test_unusable_control_socket_gives_hint_without_traceback(tmp_path):
     result = started_without_a_socket(tmp_path)
     assert result.returncode == 1
@@ -67,6 +68,7 @@ def test_unusable_control_socket_gives_hint_without_traceback(tmp_path):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root makes files that are not its owner's")
+@pytest.mark.campaign
 def test_files_created_by_root_belong_to_state_directory_owner(tmp_path):
     state = tmp_path / "state"
     state.mkdir()

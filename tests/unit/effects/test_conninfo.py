@@ -115,6 +115,7 @@ URIS = st.lists(PART, max_size=12).map(lambda parts: "".join(["postgres://", *pa
 @pytest.mark.long
 @settings(max_examples=500, deadline=None)
 @given(PAIRS | URIS)
+@pytest.mark.campaign
 def test_parser_agrees_with_libpq(libpq, conninfo):
     expected = libpq(conninfo)
     if isinstance(expected, dict):

@@ -37,6 +37,7 @@ def read_with_previous_release(directory):
     )  # fmt: skip
 
 
+@pytest.mark.campaign
 def test_previous_release_refuses_the_new_journal_and_starts_from_its_copy(tmp_path):
     schema = PREVIOUS.journal_schema
     with closing(sqlite3.connect(tmp_path / "journal.sqlite3")) as db:

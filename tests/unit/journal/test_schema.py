@@ -196,7 +196,7 @@ def with_a_page_of_nothing(data, rng):
 
 
 @pytest.mark.parametrize("damage", [cut_off, with_a_block_of_noise, with_a_page_of_nothing])
-@pytest.mark.long
+@pytest.mark.campaign
 async def test_damaged_journal_returns_correct_machine_or_raises(written, tmp_path, damage):
     """It must never return a wrong machine, because the daemon would act on it."""
     whole, last = written

@@ -101,7 +101,7 @@ def promoted(fork):
     [WAL.records[5][2], WAL.records[-3][2], FORK, LAYOUT.page_of(END), LAYOUT.segment_of(END)],
     ids=["far-behind", "behind", "at-the-fork", "within-a-record", "at-a-segment"],
 )
-@pytest.mark.long
+@pytest.mark.campaign
 def test_interrupted_timeline_switch_keeps_the_name_and_all_records(monkeypatch, place, end, error):
     layout, wal = promoted(FORK)
     prepare, action = lambda path: fill(path, end), lambda store: follow(store, layout, wal)

@@ -124,7 +124,7 @@ def test_unread_pipe_drops_and_counts_lines_without_blocking(monkeypatch):
     os.close(writer)
 
 
-@pytest.mark.long
+@pytest.mark.campaign
 def test_process_exits_although_its_output_is_not_read():
     program = """
 from failoverd.observability import log

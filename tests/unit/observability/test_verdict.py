@@ -102,8 +102,7 @@ def test_standby_that_falls_ever_further_behind_is_late():
 
 
 @pytest.mark.parametrize("is_probe_lost", [False, True])
-@pytest.mark.long
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 def test_standby_with_a_steady_lag_stays_late_until_it_catches_up(is_probe_lost):
     cluster = pair()
     for second in range(1, 150):

@@ -30,6 +30,7 @@ cli(["-c", "config.yaml", "--socket", "control.sock", "setup"])
 """
 
 
+@pytest.mark.campaign
 def test_setup_has_its_scripts_and_ends_normally_after_its_files_are_removed(tmp_path):
     shutil.copytree(Path(failoverd.__file__).parent, tmp_path / "failoverd")
     result = subprocess.run(

@@ -115,6 +115,7 @@ async def test_configuration_error_is_reported_with_file_and_line(primary):
 @pytest.mark.parametrize(
     ("command", "ends"), [("/gone/get %f %p", "127"), ("cp '/nowhere/%f' \"%p\"", "1")]
 )
+@pytest.mark.campaign
 async def test_readiness_reports_the_exit_status_of_restore_command(standby, command, ends):
     quoted = sql_literal(command)
     postgres.sql(standby, f"alter system set restore_command = {quoted};")
@@ -128,6 +129,7 @@ async def test_readiness_reports_the_exit_status_of_restore_command(standby, com
     assert answer.field("local_sql") == ""
 
 
+@pytest.mark.campaign
 async def test_standby_that_does_not_stream_is_asked_for_no_segment(standby):
     """Such a request empties the prefetch queues of pgBackRest and WAL-G."""
     log = standby.data_dir / "requests"

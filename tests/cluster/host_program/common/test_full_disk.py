@@ -73,7 +73,7 @@ async def test_epoch_in_the_link_of_an_earlier_release_is_read_and_replaced(prim
     assert file.read_text() == "10 two\n"
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 async def test_full_disk_is_reported_before_its_spares_run_out(primary, state_disk):
     host, place = host_client(primary), str(state_disk.place)
 
@@ -99,7 +99,7 @@ async def test_full_disk_is_reported_before_its_spares_run_out(primary, state_di
     assert await reports() == {("", "")}
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 async def test_daemon_releases_a_waiting_start_on_a_full_disk(gated, state_disk):
     postgres.stop(gated.server)
     state_disk.fill()
@@ -151,7 +151,7 @@ async def test_gate_that_has_no_room_for_its_directory_lets_the_server_start(gat
     assert gated.gate.run() == 1
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 async def test_primary_with_a_full_data_disk_is_fenced(data_disk, installation, running):
     primary = running(servers.start_primary(installation, data_disk.place))
     await inspect(primary)

@@ -60,6 +60,7 @@ async def files_after_stop(server, mode="fast"):
     return files
 
 
+@pytest.mark.campaign
 async def test_only_relations_with_data_are_found(installation, work_dir, running):
     server = running(servers.start_primary(installation, work_dir))
     (place := work_dir / "other").mkdir()
@@ -104,6 +105,7 @@ def slow_shutdown(server, seconds):
         yield
 
 
+@pytest.mark.campaign
 async def test_files_are_reported_during_a_slow_shutdown(installation, work_dir, running):
     server = running(servers.start_primary(installation, work_dir))
     postgres.sql(server, "create unlogged table staging as select 1")
@@ -118,7 +120,7 @@ async def test_files_are_reported_during_a_slow_shutdown(installation, work_dir,
 
 
 @pytest.mark.parametrize("rows", [1, 0])
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 async def test_restart_interrupts_a_slow_shutdown_only_without_unlogged_rows(
     installation, work_dir, running, rows
 ):
@@ -139,7 +141,7 @@ async def test_restart_interrupts_a_slow_shutdown_only_without_unlogged_rows(
 
 
 @pytest.mark.parametrize(("rows", "is_planned"), [(1, True), (0, True), (1, False)])
-@pytest.mark.sampled(3)
+@pytest.mark.campaign
 async def test_planned_fence_interrupts_a_slow_shutdown_only_without_unlogged_rows(
     primary, tmp_path, monkeypatch, rows, is_planned
 ):
@@ -169,7 +171,7 @@ async def test_routine_probe_of_a_standby_reports_where_its_wal_begins(standby):
 @pytest.mark.parametrize("binaries", servers.each_major())
 @pytest.mark.parametrize("ending", ["shutdown", "crash after a checkpoint"])
 @pytest.mark.parametrize("change", ["select", "truncate jobs restart identity"])
-@pytest.mark.sampled(4)
+@pytest.mark.campaign
 async def test_new_unlogged_sequence_works_after_a_promotion(
     installations, binaries, work_dir, running, change, ending
 ):
@@ -187,6 +189,7 @@ async def test_new_unlogged_sequence_works_after_a_promotion(
 
 
 @pytest.mark.parametrize("binaries", servers.each_major())
+@pytest.mark.campaign
 async def test_new_unlogged_sequence_works_if_the_receiver_is_slow_to_stop(
     installations, binaries, work_dir, running
 ):

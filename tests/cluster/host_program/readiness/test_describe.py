@@ -34,6 +34,7 @@ def installation(request, installations):
     return installations(Binaries(programs_of_conda(request.param) / "bin", f"{request.param}.0"))
 
 
+@pytest.mark.campaign
 async def test_differences_in_settings_and_access_are_found_without_secrets(primary, standby):
     same = await comparison_of(primary, standby)
     assert (unexpected(same), same.not_compared) == ({}, ())
@@ -104,6 +105,7 @@ async def test_differences_in_settings_and_access_are_found_without_secrets(prim
     assert SECRET not in repr(broken)
 
 
+@pytest.mark.campaign
 async def test_differences_in_files_are_found(installation, work_dir, running, primary, standby):
     space = primary.directory / "space"
     space.mkdir(mode=0o700)

@@ -193,6 +193,7 @@ async def fence(server):
     assert answer.done, answer.run.output
 
 
+@pytest.mark.campaign
 async def test_cleanly_stopped_primary_without_extra_wal_just_follows(pair):
     postgres.stop(pair.old)
     await fence(pair.old)
@@ -201,6 +202,7 @@ async def test_cleanly_stopped_primary_without_extra_wal_just_follows(pair):
 
 
 @pytest.mark.parametrize("has_diverged", [False, True])
+@pytest.mark.campaign
 async def test_source_runs_a_checkpoint_only_for_a_node_that_needs_a_rewind(pair, has_diverged):
     # The checkpoint after the promotion spreads these pages over minutes.
     postgres.sql(pair.old, "create table dirty as select generate_series(1, 100000);")
@@ -224,6 +226,7 @@ async def crash_without_extra_wal(pair):
     pair.promote()
 
 
+@pytest.mark.campaign
 async def test_crashed_primary_without_extra_wal_replays_it_only_once(
     each_installation, work_dir, running
 ):
@@ -235,7 +238,7 @@ async def test_crashed_primary_without_extra_wal_replays_it_only_once(
 
 
 @pytest.mark.parametrize("case", ["crashed", "recovered", "archived"])
-@pytest.mark.sampled(3)
+@pytest.mark.campaign
 async def test_primary_whose_last_record_lacks_its_next_segment_follows_at_once(
     installation, work_dir, running, archive, case
 ):
@@ -269,6 +272,7 @@ async def test_primary_whose_last_record_lacks_its_next_segment_follows_at_once(
     assert (await pair.rejoin()).field("method") == "follow"
 
 
+@pytest.mark.campaign
 async def test_crashed_primary_that_cannot_start_is_diagnosed_by_a_private_recovery(pair):
     await crash_without_extra_wal(pair)
     (pair.old.data_dir / "pg_logical/replorigin_checkpoint").write_text("damaged")
@@ -289,6 +293,7 @@ def complete_segment(server):
     return postgres.sql(server, "select pg_walfile_name(pg_switch_wal());")
 
 
+@pytest.mark.campaign
 async def test_returning_primary_does_not_archive_what_its_successor_has(
     installation, work_dir, running, archive
 ):
@@ -325,7 +330,7 @@ def saved_segments(server):
 
 
 @pytest.mark.parametrize("is_taken_over", [False, True])
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 async def test_rejoin_saves_unarchived_wal_unless_the_successor_archives_it(
     installation, work_dir, running, is_taken_over
 ):
@@ -338,6 +343,7 @@ async def test_rejoin_saves_unarchived_wal_unless_the_successor_archives_it(
     assert (segment in saved_segments(pair.old)) is not is_taken_over
 
 
+@pytest.mark.campaign
 async def test_rejoin_before_the_new_primary_is_prepared_hands_over_unarchived_wal(
     installation, work_dir, running
 ):
@@ -384,6 +390,7 @@ def leave_new_wal_only_in_archive(pair, archive):
     assert not (wal / names[1]).exists()
 
 
+@pytest.mark.campaign
 async def test_rejoin_keeps_an_archive_that_it_needs_but_cannot_try(
     installation, work_dir, running, archive
 ):
@@ -398,7 +405,7 @@ async def test_rejoin_keeps_an_archive_that_it_needs_but_cannot_try(
 
 
 @pytest.mark.parametrize("method", ["copy", "rewind"], ids=["no-archive", "archive"])
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 async def test_rewind_is_skipped_if_the_wal_since_the_fork_is_nowhere(
     installation, work_dir, running, archive, method
 ):
@@ -416,6 +423,7 @@ async def test_rewind_is_skipped_if_the_wal_since_the_fork_is_nowhere(
     assert ("no longer had the WAL" in finished.field("note")) is (method == "copy")
 
 
+@pytest.mark.campaign
 async def test_rejoin_uses_an_archive_whose_history_file_has_padded_positions(
     installation, work_dir, running, archive
 ):
@@ -435,6 +443,7 @@ def restored_to_a_point_in_time(server):
     postgres.sql(server, "alter system set recovery_target_action = 'promote';")
 
 
+@pytest.mark.campaign
 async def test_rejoined_server_with_a_leftover_recovery_target_does_not_promote_itself(pair):
     restored_to_a_point_in_time(pair.old)
     postgres.stop(pair.old)
@@ -444,6 +453,7 @@ async def test_rejoined_server_with_a_leftover_recovery_target_does_not_promote_
     assert servers.in_recovery(pair.old)
 
 
+@pytest.mark.campaign
 async def test_rejoined_server_with_a_leftover_target_timeline_follows_the_new_one(pair):
     with (pair.old.data_dir / "postgresql.conf").open("a") as settings:
         settings.write("recovery_target_timeline = 'current'\n")
@@ -473,6 +483,7 @@ async def test_manually_replaced_primary_rejoins_without_an_incident(pair):
     assert finished.field("method") == "follow"
 
 
+@pytest.mark.campaign
 async def test_crashed_primary_without_extra_wal_just_follows(pair):
     postgres.kill(pair.old)
     await fence(pair.old)
@@ -480,6 +491,7 @@ async def test_crashed_primary_without_extra_wal_just_follows(pair):
     assert (await pair.rejoin()).field("method") == "follow"
 
 
+@pytest.mark.campaign
 async def test_zombie_postmaster_does_not_block_the_rejoin(pair):
     postgres.kill(pair.old)
     await fence(pair.old)
@@ -562,6 +574,7 @@ async def test_rewound_primary_replays_its_own_wal_that_the_source_has_removed(
     assert not (pair.old.directory / "data.failoverd/common-wal").exists()
 
 
+@pytest.mark.campaign
 async def test_rejoin_by_copy_keeps_the_old_data_directory(newest_installation, work_dir, running):
     pair = Pair(newest_installation, work_dir, running)
     pair.diverge()
@@ -592,7 +605,7 @@ def with_files_of_its_own(server):
 
 
 @pytest.mark.parametrize("method", ["auto", "copy"])
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 async def test_rejoin_preserves_node_specific_files(pair, method):
     for server in (pair.old, pair.new):
         with_files_of_its_own(server)
@@ -614,6 +627,7 @@ async def test_rejoin_preserves_node_specific_files(pair, method):
     assert (data / "postgresql.conf").stat().st_mode & 0o777 == 0o444
 
 
+@pytest.mark.campaign
 async def test_old_primary_that_has_streamed_from_its_successor_just_follows(pair):
     postgres.stop(pair.old)
     await fence(pair.old)
@@ -631,6 +645,7 @@ async def test_old_primary_that_has_streamed_from_its_successor_just_follows(pai
     assert (await pair.rejoin()).field("method") == "follow"
 
 
+@pytest.mark.campaign
 async def test_repeated_copy_keeps_only_the_original_data(pair):
     postgres.kill(pair.old)
     await fence(pair.old)
@@ -641,6 +656,7 @@ async def test_repeated_copy_keeps_only_the_original_data(pair):
     assert len(list((pair.old.directory / "data.failoverd").glob("old-*"))) == 1
 
 
+@pytest.mark.campaign
 async def test_failed_start_is_reported_with_the_server_error(pair):
     pair.diverge()
     postgres.kill(pair.old)
@@ -802,6 +818,7 @@ async def test_copy_that_fails_halfway_into_place_is_completed_without_a_second_
     assert {"PG_VERSION", "base", "pg_serial", "pg_wal"} <= set(os.listdir(work / "old-7"))  # noqa: PTH208
 
 
+@pytest.mark.campaign
 async def test_rejoin_does_not_delete_the_data_saved_by_an_earlier_rejoin(pair):
     postgres.stop(pair.old)
     await fence(pair.old)
@@ -903,7 +920,7 @@ def behind_a_link(context, server):
 
 
 @pytest.mark.parametrize("copied", [False, True])
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 async def test_rejoin_of_an_already_streaming_node_finishes_without_a_restart(pair, copied):
     """This happens if a fenced primary boots with its old settings, or an operator rejoined it."""
     postgres.stop(pair.old)
@@ -935,6 +952,7 @@ async def test_rejoin_refuses_a_writable_server(installation, work_dir, running)
     assert postgres.sql(pair.old, "select pg_is_in_recovery();") == "f"
 
 
+@pytest.mark.campaign
 async def test_rejoin_does_not_print_or_leave_the_password(installation, work_dir, running):
     pair = Pair(installation, work_dir, running)
     postgres.kill(pair.old)
@@ -1018,7 +1036,7 @@ async def test_rewind_and_start_repeat_the_services_start_despite_torn_lock_file
     assert "a secret" not in remembered.read_text()
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.campaign
 async def test_crash_recovery_needs_nothing_outside_the_data_directory(
     each_installation, work_dir, running
 ):

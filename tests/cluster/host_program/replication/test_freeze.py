@@ -117,6 +117,7 @@ def statements_with_the_secret(server):
     return [line for line in lines if "secret" in line and "changed to" not in line]
 
 
+@pytest.mark.campaign
 async def test_quoted_settings_are_restored_exactly_and_never_logged(pair):
     _, standby = pair
     conninfo = "host=127.0.0.1 password='it''s \\\\ a \"secret\"' application_name=pg2"
@@ -144,6 +145,7 @@ async def test_thaw_undoes_an_interrupted_freeze(standby):
     assert auto_conf(standby) == before
 
 
+@pytest.mark.campaign
 async def test_forgotten_freeze_is_thawed_only_by_its_own_daemon(pair):
     primary, standby = pair
     postgres.sql(standby, "alter system set max_standby_streaming_delay = '17s';")
@@ -160,6 +162,7 @@ async def test_forgotten_freeze_is_thawed_only_by_its_own_daemon(pair):
 
 
 @pytest.mark.parametrize("is_noticed", [False, True])
+@pytest.mark.campaign
 async def test_forgotten_freeze_is_not_thawed_during_a_promotion(pair, is_noticed):
     _, standby = pair
     hold = standby.data_dir / "hold"
@@ -282,7 +285,7 @@ STATES = {
 
 
 @pytest.mark.parametrize("state", STATES)
-@pytest.mark.sampled(4)
+@pytest.mark.campaign
 async def test_freeze_and_thaw_work_with_stalled_replay_or_invalid_configuration(
     primary, standby, state
 ):
@@ -348,6 +351,7 @@ async def test_next_action_restores_the_configuration_if_no_process_survives(pri
 
 
 @pytest.mark.parametrize("encoding", ["UTF8", "LATIN1", "SQL_ASCII"])
+@pytest.mark.campaign
 async def test_thaw_restores_a_password_with_arbitrary_bytes(primary, standby, encoding):
     """`pg_basebackup -R` writes the password's bytes as given, whatever the database encoding."""
     create = f"create database postgres encoding '{encoding}' template template0 locale 'C';"

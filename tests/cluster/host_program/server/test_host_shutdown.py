@@ -121,6 +121,7 @@ def lengthen_wait(gate):
     change_script(gate, "GUARD_WAIT=350", "GUARD_WAIT=3000")
 
 
+@pytest.mark.campaign
 async def test_disarming_ends_the_wait_only_once_the_server_has_stopped(
     primary, standby, monkeypatch
 ):
@@ -244,6 +245,7 @@ async def test_withdrawn_handover_does_not_extend_the_wait(primary, standby, gat
             assert announcement.wait(LONGEST_DELAY_S) == 0
 
 
+@pytest.mark.campaign
 async def test_probes_and_upkeep_do_not_extend_the_wait(primary, gate):
     host = host_client(primary)
 

@@ -93,6 +93,7 @@ async def test_commits_after_the_fork_are_counted_to_the_end_of_wal(diverged_eac
     assert f"--path={primary.data_dir}/pg_wal" in command
 
 
+@pytest.mark.campaign
 async def test_segments_that_were_never_written_do_not_disturb_the_count(diverged_each_major):
     """pg_waldump takes the segment size from the first file that the directory lists."""
     primary, standby = diverged_each_major
@@ -174,6 +175,7 @@ async def test_wal_that_must_exist_but_is_not_found_makes_the_count_incomplete(d
     assert (answer.field("commits"), answer.field("complete")) == ("0", "no"), answer.run
 
 
+@pytest.mark.campaign
 async def test_count_works_with_a_non_default_segment_size(installations, work_dir, running):
     installation = installations(servers.binaries_by_major()[-1])
     server = installation.server("pg1", work_dir, autovacuum="off")

@@ -234,6 +234,7 @@ async def test_end_of_a_full_last_segment_is_found_without_printing_all_of_it(fi
     assert printed.read_text().count("\n") < 10
 
 
+@pytest.mark.campaign
 async def test_output_that_a_timeout_cut_short_is_not_taken_for_the_end(filled):
     server, start, _ = filled
     script = (

@@ -77,6 +77,7 @@ async def test_witness_gets_the_marker_and_the_daemon_renews_and_releases_over_s
     assert await gated.switch_state() == "disarmed"
 
 
+@pytest.mark.campaign
 async def test_other_role_and_older_epoch_can_neither_renew_nor_release(gated, standby):
     name = (await gated.arm(standby)).field("arming")
     renewed = gated.watcher().renewed
@@ -133,6 +134,7 @@ async def test_keeper_extends_only_its_own_lease_while_no_daemon_runs(gated, sta
             assert gated.watcher().renewed == armed.renewed
 
 
+@pytest.mark.campaign
 async def test_renewal_over_ssh_counts_from_its_timestamp(gated, standby):
     await gated.arm(standby, ttl="1000")
     sent = uptime_cs()

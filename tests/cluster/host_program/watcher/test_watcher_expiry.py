@@ -51,6 +51,7 @@ async def test_old_lease_spares_a_node_that_became_a_standby_and_is_promoted(gat
     assert not servers.in_recovery(gated.server)
 
 
+@pytest.mark.campaign
 async def test_start_that_bypasses_the_gate_is_killed(gated, standby):
     gated.restart_through_gate()
     await gated.arm(standby)
@@ -107,6 +108,7 @@ def oom_score_adj(pid):
     return Path(f"/proc/{pid}/oom_score_adj")
 
 
+@pytest.mark.campaign
 async def test_watcher_that_cannot_fork_still_stops_the_server(gated, standby):
     await gated.arm(standby)
     forbid_forks(gated)
@@ -178,6 +180,7 @@ async def test_start_that_fails_before_the_gate_is_tried_again(gated, standby):
     assert not flag.exists()
 
 
+@pytest.mark.campaign
 async def test_switch_without_a_closed_gate_leaves_a_guard(gated, standby):
     await gated.host.act("gate", mode="open")
     assert (await gated.arm(standby)).field("marked") == ""

@@ -76,6 +76,7 @@ async def test_only_witness_gets_one_login_while_the_keeper_extends_the_lease(ga
     assert gated.watcher().phase == "armed"
 
 
+@pytest.mark.campaign
 async def test_held_start_leaves_one_login_and_follows_the_end_of_the_stall(gated, standby):
     primary = gated.server
     await gated.record(standby)
@@ -92,6 +93,7 @@ def delay_logins(server, seconds):
     postgres.sql(server, f"alter system set pre_auth_delay = {seconds}; select pg_reload_conf()")
 
 
+@pytest.mark.campaign
 async def test_one_stuck_login_on_the_only_witness_does_not_stop_the_primary(gated, standby):
     gated.restart_through_gate()
     started = postgres.sql(gated.server, "select pg_postmaster_start_time()")
@@ -120,6 +122,7 @@ async def test_slow_logins_on_the_only_witness_do_not_stop_the_primary(gated, st
     assert gated.watcher().phase == "armed"
 
 
+@pytest.mark.campaign
 async def test_login_that_ends_after_its_time_limit_drops_no_marker(gated, standby):
     await gated.start_watcher()
     # After a late renewal, the watcher's own session would be the login that waits.

@@ -87,6 +87,7 @@ def assert_continues(primary, standby, pid):
     assert (postgres.postmaster_pid(primary.server), markers(standby)) == (pid, [])
 
 
+@pytest.mark.campaign
 async def test_server_continues_without_its_lease_if_every_peer_vouches(primary, standby):
     await arm(primary, standby, ttl=TTL_CS)
     with stalled_beyond_the_lease(primary):

@@ -43,7 +43,7 @@ def begin_shutdown(server, mode):
 
 @pytest.mark.parametrize("titles", ["on", "off"])
 @pytest.mark.parametrize("binaries", servers.each_major())
-@pytest.mark.sampled(4)
+@pytest.mark.campaign
 async def test_shutdown_is_clean_and_acknowledges_nothing(installations, binaries, titles):
     async with watched(installations(binaries), update_process_title=titles) as gated:
         server, settings = gated.server, gated.server.data_dir / "postgresql.auto.conf"
@@ -56,6 +56,7 @@ async def test_shutdown_is_clean_and_acknowledges_nothing(installations, binarie
         assert postgres.sql(server, f"table cache; {NAMES}").split() == ["1", "absent"]
 
 
+@pytest.mark.campaign
 async def test_nothing_is_released_while_a_session_may_still_commit(installation):
     async with watched(installation) as gated:
         server = gated.server
@@ -87,6 +88,7 @@ async def test_smart_shutdown_keeps_its_waiting_commits(installation):
             assert any(map(is_waiting, postgres.processes(gated.server)))
 
 
+@pytest.mark.campaign
 async def test_line_that_a_power_cut_leaves_behind_has_no_effect(installation):
     async with watched(installation) as gated:
         server, settings = gated.server, gated.server.data_dir / "postgresql.auto.conf"

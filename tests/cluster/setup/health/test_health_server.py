@@ -59,6 +59,7 @@ def primary(primary):
     return primary
 
 
+@pytest.mark.campaign
 def test_repeated_answer_ends_with_the_gate_the_confirmation_or_the_server(primary, tmp_path):
     gate, unconfirmed = tmp_path / "the gate", tmp_path / "standby"
     gate.touch()
@@ -123,6 +124,7 @@ def test_primary_fails_without_its_postmaster_even_if_the_wal_writer_is_stuck(pr
         assert responder.status("/master") == 503
 
 
+@pytest.mark.campaign
 def test_primary_that_was_seen_shutting_down_does_not_pass_again(primary, tmp_path):
     psql = [primary.binaries.directory / "psql", "-XAt", "-h", primary.socket_dir]
     psql += ["-p", str(primary.port), "-U", "postgres"]
@@ -138,6 +140,7 @@ def test_primary_that_was_seen_shutting_down_does_not_pass_again(primary, tmp_pa
         assert responder.status("/primary") == 503
 
 
+@pytest.mark.campaign
 def test_renewal_waits_for_a_primary_that_is_both_full_and_slow(primary):
     postgres.sql(primary, f"alter role {ACCOUNT} connection limit 0")
     postgres.sql(primary, "alter system set pre_auth_delay = 3; select pg_reload_conf()")
@@ -148,6 +151,7 @@ def test_renewal_waits_for_a_primary_that_is_both_full_and_slow(primary):
 
 @needs_python_3_6
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
+@pytest.mark.campaign
 def test_python_3_6_serves_the_units_command_from_a_socket_of_either_family(tmp_path, address):
     script = tmp_path / "failoverd-health"
     script.write_text(responder_program({}))

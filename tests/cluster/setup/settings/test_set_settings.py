@@ -135,6 +135,7 @@ def test_values_are_text_and_survive_alter_system(site):
     assert "s3cr3t" not in output + site.daemon.log.read_text()
 
 
+@pytest.mark.campaign
 def test_server_does_not_log_a_secret(site):
     names, before = ("restore_command", "archive_command", "a.token"), site.entries()
     options = [word for name in names for word in ("--secret", name)]
@@ -182,7 +183,7 @@ def in_campaign(*values):
         in_campaign("max_connections=60 max_wal_senders=8", "no order of restarts"),
     ],
 )
-@pytest.mark.sampled(4)
+@pytest.mark.campaign
 def test_harmful_change_is_refused(site, words, reason):
     assert reason in site.refusal("set", *shlex.split(words))
 
@@ -254,6 +255,7 @@ def test_lowering_max_connections_offers_to_restart_the_primary_first(site):
     assert output.endswith("To apply the change: failoverd restart --if-pending\n")
 
 
+@pytest.mark.campaign
 def test_restart_refuses_to_switch_over_to_a_node_without_the_change(site):
     postgres.sql(site.pair.primary, "alter system set shared_buffers = '40MB'")
     lacking = "pg2 would become the primary without pg1's pending change of shared_buffers"

@@ -87,7 +87,7 @@ INLINE = r"password='a \\ own: s3cret'"
         ("password", INLINE, ROLE),
     ],
 )
-@pytest.mark.sampled(6)
+@pytest.mark.campaign
 def test_standby_verifies_and_keeps_its_role_if_that_can(
     installations, binaries, method, options, role
 ):
