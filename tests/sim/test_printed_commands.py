@@ -85,11 +85,12 @@ class Trying(Simulation):
 @pytest.mark.parametrize(
     "names",
     [
-        pytest.param(NAMES[:: len(NAMES) // 20], id="a sample"),
+        pytest.param(["a daemon dies at 5.2 for long, and another goes on"], id="a foreign freeze"),
+        pytest.param(NAMES[:: len(NAMES) // 20], id="a sample", marks=SLOW),
         *(pytest.param(NAMES[n::PARTS], id=f"part {n + 1}", marks=SLOW) for n in range(PARTS)),
     ],
 )
-@pytest.mark.campaign
+@pytest.mark.long
 def test_suggested_command_is_accepted(names):
     refused, tried = {}, 0
     for name in names:

@@ -124,13 +124,15 @@ def _refuse_failover_loss(
     machine: Machine, command: events.OperatorFailover, policy: Policy
 ) -> str | None:
     election = trial_election(_ordered_incident(machine, command, policy), machine, policy)
+    obstacle = why_nobody_is_promoted(machine)
     if election.candidate is not None:
-        obstacle = why_nobody_is_promoted(machine)
         return None if obstacle is None else obstacle[0]
     at_any_loss = loss_by_order(machine, command, policy)
     size = size_to_accept(at_any_loss.loss)
     if at_any_loss.candidate is None or size is None:
         return election.sentence
+    if obstacle is not None:
+        return obstacle[0]  # Accepting the loss would not help.
     accepting = as_command(replace(command, accept_loss_bytes=size))
     return f"{election.sentence}. To accept the loss: {accepting}"
 
