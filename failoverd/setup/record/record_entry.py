@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pydantic import TypeAdapter
 
 from failoverd.setup.steps.step_kinds import Kind, subject_of
-from failoverd.setup.steps.steps import SUDOERS, Step, assignments
+from failoverd.setup.steps.steps import SUDOERS, Step, assignments, with_later_revokes
 
 _ARGUMENTS = TypeAdapter(dict[str, str])
 _REQUIRED_KEYS = frozenset({"target", "node", "title", "take_back", "on"})
@@ -83,8 +83,12 @@ def decode_entry(stored: Mapping[str, str]) -> Entry:
     # After a downgrade, `add` and `remove` update the configuration's checksum only in the script.
     if not kind or assignments(arguments) not in stored["take_back"]:
         kind, arguments = _convert_earlier_entry(stored)
+    take_back = stored["take_back"]
+    if kind == Kind.ROLE:  # This is saved again, so that it also works after a downgrade.
+        arguments["opposite"] = with_later_revokes(arguments["opposite"], arguments["role"])
+        take_back = Step(stored["node"], stored["title"], Kind.ROLE, arguments).take_back
     return Entry(
-        stored["target"], stored["node"], kind, arguments, stored["title"], stored["take_back"],
+        stored["target"], stored["node"], kind, arguments, stored["title"], take_back,
         stored.get("cluster", ""), "daemon_stopped" in stored, "node_removed" in stored,
     )  # fmt: skip
 

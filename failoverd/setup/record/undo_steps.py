@@ -65,9 +65,6 @@ def undo_script(entry: Entry, keep_role: str = "") -> str:
     }
     if entry.kind in additions:
         arguments = {**entry.arguments, **additions[entry.kind]}
-        if entry.is_role:
-            opposite = steps.with_later_revokes(arguments["opposite"], arguments["role"])
-            arguments["opposite"] = opposite
         return Step(entry.node, entry.title, Kind(entry.kind), arguments).take_back
     return entry.take_back
 

@@ -220,14 +220,17 @@ def role(
     )
     used = f"exists (select from pg_stat_activity where usename = {name})"
     in_use = sql_literal(f"the role {user} is in use")
+    opposite = (
+        f"begin; do $$ begin if {used} then raise exception using message = {in_use};"
+        f" end if; end $$; {revokes} revoke connect on database postgres from {quoted(user)};"
+        f" drop role {quoted(user)}; commit;"
+    )
     return replace(
         sql_step(
             primary, f"the role {user}, {title}",
             f"select not pg_is_in_recovery() and ({password_matches}) and {query}"
             f" and has_database_privilege({name}, 'postgres', 'connect')", grants,
-            f"begin; do $$ begin if {used} then raise exception using message = {in_use};"
-            f" end if; end $$; {revokes} revoke connect on database postgres from {quoted(user)};"
-            f" drop role {quoted(user)}; commit;",
+            with_later_revokes(opposite, user),
             gone="select not pg_is_in_recovery()"
             f" and not exists (select from pg_roles where rolname = {name})",
             session_options=f"{UNLOGGED} {UNWAITED}", role=user,
@@ -242,17 +245,12 @@ def role(
 def monitoring_role(primary: Member, user: str, secret: str) -> Step:
     name, promote = sql_literal(user), "pg_catalog.pg_promote(boolean, integer)"
     exists = user in primary.server.sql["passwords"]
-    since, _, managing = PRIVILEGES[MANAGED]
-    granted = [
-        f"execute on function {promote}",
-        *(managing if primary.server.major >= since else ()),
-    ]
     return role(
         primary, user, "for monitoring (not a superuser)", secret,
         f"pg_has_role({name}, 'pg_monitor', 'member')"
         f" and has_function_privilege({name}, '{promote}', 'execute')",
         grants(primary.server.major, user, password=secret, exists=exists),
-        "".join(f"revoke {privilege} from {quoted(user)};" for privilege in granted),
+        f"revoke execute on function {promote} from {quoted(user)};",
     )  # fmt: skip
 
 
@@ -273,7 +271,7 @@ def synchronous_privileges(primary: Member, user: str) -> Iterator[Step]:
 
 
 def with_later_revokes(opposite: str, user: str) -> str:
-    """Extend the recorded SQL that drops a role, so that it revokes `synchronous_privileges` too.
+    """Extend the SQL that drops a role, so that it revokes `synchronous_privileges` too.
 
     A later setup may have granted them, after an upgrade of failoverd or of PostgreSQL.
     """
@@ -282,7 +280,7 @@ def with_later_revokes(opposite: str, user: str) -> str:
     is_supported = f"pg_catalog.current_setting('server_version_num')::int >= {since * 10000}"
     drop = f"drop role {quoted(user)};"
     revoking = f"select {sql_literal(revokes)} where {is_supported} \\gexec\n"
-    return opposite.replace(drop, revoking + drop)
+    return opposite if revoking in opposite else opposite.replace(drop, revoking + drop)
 
 
 def replication_role(primary: Member, user: str, secret: str) -> Step:
