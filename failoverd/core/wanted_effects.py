@@ -57,7 +57,8 @@ def wanted_effects(machine: Machine, policy: Policy) -> tuple[effects.Effect, ..
     """Return all the actions that the daemon should be running now, on configured nodes only.
 
     In observe mode, the daemon only disarms the dead-man switch, opens the start gates and measures
-    the WAL that a split brain left on only one node.
+    the WAL that a split brain left on only one node. It also finishes a failover, and brings back
+    the primary and the clients that a rolling restart has stopped.
     """
     observing = mode_of(machine, policy) is Mode.OBSERVE and not machine.in_procedure
     # A failover that was undone returns to the hold's pause only with the next probe.
@@ -67,7 +68,7 @@ def wanted_effects(machine: Machine, policy: Policy) -> tuple[effects.Effect, ..
         *(disarm_effects(machine) if only_disarms else effects_of_state(machine, policy)),
         *(() if observing else restart_effects(machine)),
         *(() if observing else hold_effects(machine, policy)),
-        *(() if observing else rolling_restart_effects(machine)),
+        *rolling_restart_effects(machine, policy),
         *(effect for effect in gate_effects(machine) if not (observing and effect.closed)),
         *(() if observing else primary_record_effects(machine)),
         *measure_divergence_effects(machine),

@@ -76,17 +76,19 @@ def update_rolling_restart(machine: Machine, event: Event, now: Now, policy: Pol
     return _with_maintenance(_without_finished_work(machine, now, policy), now)
 
 
-def rolling_restart_effects(machine: Machine) -> Iterator[effects.Effect]:
+def rolling_restart_effects(machine: Machine, policy: Policy) -> Iterator[effects.Effect]:
     """Yield the actions of the rolling restart's current step."""
     plan, primary = machine.rolling_restart, machine.memory.primary
     if plan is None or primary is None or not isinstance(machine.state, (Watching, Paused)):
         return
     if not keeps_clients_paused(machine):
-        # Resume clients without waiting for the next poll, and even if failoverd is paused now.
+        # Resume clients without waiting for the next poll, even during a pause or in observe mode.
         for name in sorted(plan.paused & machine.targets.keys()):
             if machine.targets[name].retry_at is None:
                 yield effects.Redirect(primary, name, machine.epoch, machine.targets[name].attempt)
     if isinstance(machine.state, Paused) or primary != plan.primary or machine.other_writers:
+        return
+    if _only_observes(machine, policy):
         return
     if plan.step is RollingStep.CHECKPOINT:
         yield effects.Checkpoint(plan.node, machine.epoch)
@@ -131,6 +133,12 @@ def owes_primary_a_start(machine: Machine) -> bool:
     A slow shutdown outlasts a call, and only a later call starts the primary again.
     """
     return _is_restarting_primary(machine) and not machine.primary_report.writable
+
+
+def _only_observes(machine: Machine, policy: Policy) -> bool:
+    """Return whether observe mode applies. Another manager may have replaced a stopped primary."""
+    is_deferred = owes_primary_a_start(machine) and not machine.memory.other_managers
+    return mode_of(machine, policy) is Mode.OBSERVE and not is_deferred
 
 
 def is_shutdown_overdue(machine: Machine, now: Now, policy: Policy) -> bool:
@@ -298,7 +306,7 @@ def _cluster_problem(machine: Machine, plan: RollingRestart, policy: Policy) -> 
     is_pause_deferred = isinstance(machine.state, Watching) and owes_primary_a_start(machine)
     if machine.paused_by is not None and not is_pause_deferred:
         return f"failoverd was paused by {machine.paused_by}"
-    if mode_of(machine, policy) is Mode.OBSERVE:
+    if _only_observes(machine, policy):
         return machine.other_managers_text or "failover.mode is observe"
     if primary is None or (primary != plan.primary and not has_switched):
         return f"{plan.primary} is no longer the primary"

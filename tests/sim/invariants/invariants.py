@@ -19,15 +19,25 @@ from failoverd.core.state.effects import (
     MeasureDivergence,
     Promote,
     ReadSettings,
+    Redirect,
     Restart,
     SetGate,
     SetSynchronous,
+    StopAndStart,
     StopMode,
     WriteRecord,
 )
 from failoverd.core.state.events import Observed, OperatorAcknowledges, OperatorFailover
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.states import Confirming, Fencing, Paused, Reverting, Settling, name_of
+from failoverd.core.state.states import (
+    Confirming,
+    Fencing,
+    Paused,
+    Reverting,
+    Settling,
+    Watching,
+    name_of,
+)
 from failoverd.core.wanted_effects import wanted_effects
 from failoverd.daemon.journaled_machine import EffectsToStart, StepDone
 from failoverd.journal.codec import loads
@@ -454,6 +464,7 @@ class Invariants:
         if d.machine.is_held and not observes:
             allowed |= CloseTarget | ReadSettings | Freeze
         acts = [e for e in ask.effects if not isinstance(e, allowed)]
+        acts = [e for e in acts if not _ends_restart(e, d.machine)]
         if acts and (observes or isinstance(d.machine.state, Paused)):
             self.fail(f"{d.name} acts although it may not: {ask.effects}")
         for effect in ask.effects:
@@ -497,3 +508,12 @@ class Invariants:
 
 
 __all__ = ["Broken", "Invariants", "OperatorFailover"]
+
+
+def _ends_restart(effect: Effect, machine: Machine) -> bool:
+    """Return whether the effect brings back a restarted primary, or its clients."""
+    plan = machine.rolling_restart
+    if plan is not None and isinstance(effect, Redirect):
+        return effect.target in plan.paused
+    is_down = isinstance(machine.state, Watching) and not machine.primary_report.writable
+    return isinstance(effect, StopAndStart) and effect.as_primary and is_down

@@ -13,7 +13,7 @@ from failoverd.core.facts.cluster import ControlState, Outcome
 from failoverd.core.facts.values import TargetName, WallTime
 from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.failover.redirection import PAUSE_AGAIN_S, PAUSE_ATTEMPTS
-from failoverd.core.policy import NodePolicy, TargetPolicy
+from failoverd.core.policy import Mode, NodePolicy, TargetPolicy
 from failoverd.core.reporting.rolling_restart import step_detail
 from failoverd.core.reporting.way_out import way_out
 from failoverd.core.state.effects import (
@@ -156,6 +156,34 @@ def test_pause_begins_once_the_restarted_primary_is_back(primary, is_daemon_rest
     assert daemon.sees(primary, cut_off(), after=2).asked(StopAndStart)
     daemon.answered(StopAndStart, Restarted(WORDS)).sees(PRIMARY, STANDBY).sees(PRIMARY, STANDBY)
     assert (type(daemon.state), step(daemon)) == (Paused, RollingStep.STOPPED)
+
+
+@pytest.mark.parametrize("primary", [says(Outcome.SHUTTING_DOWN), STOPPED])
+@pytest.mark.parametrize("is_daemon_restarted", [False, True])
+def test_observe_mode_begins_once_the_restarted_primary_is_back(primary, is_daemon_restarted):
+    daemon = poll_until(stopping_primary(cluster()), RollingStep.RESTARTING)
+    daemon.sees(primary, cut_off())
+    daemon.policy = replace(daemon.policy, mode=Mode.OBSERVE)
+    if is_daemon_restarted:
+        daemon.restarted().sees(primary, cut_off())
+    else:
+        daemon.answered(StopAndStart, EffectFailed(STILL_STOPPING, WORDS))
+    assert daemon.sees(primary, cut_off(), after=2).asked(StopAndStart)
+    daemon.answered(StopAndStart, Restarted(WORDS)).sees(PRIMARY, STANDBY).sees(PRIMARY, STANDBY)
+    assert daemon.machine.rolling_restart.failure == "failover.mode is observe."
+
+
+def test_stopped_primary_is_left_to_another_manager():
+    def stopped_beside_patroni(name, at):
+        report = STOPPED(name, at)
+        facts = replace(report.host.facts, other_manager="patroni")
+        return replace(report, host=replace(report.host, facts=facts))
+
+    daemon = poll_until(stopping_primary(cluster()), RollingStep.RESTARTING)
+    daemon.answered(StopAndStart, EffectFailed(STILL_STOPPING, WORDS))
+    daemon.sees(stopped_beside_patroni, cut_off(), after=2)
+    assert step(daemon) is RollingStep.STOPPED
+    assert StopAndStart not in map(type, daemon.asks)
 
 
 def test_status_shows_a_pause_that_waits_for_the_restart():
@@ -355,6 +383,15 @@ def test_clients_are_held_during_the_restart_and_resumed_even_in_a_pause():
     daemon.answered(CloseTarget, TargetClosed(WORDS)).sees(PRIMARY, STANDBY)
     assert [type(effect) for effect in daemon.asks] == [StopAndStart]
     daemon.told(OperatorPause("bob")).restarted().sees(PRIMARY, STANDBY).sees(PRIMARY, STANDBY)
+    assert [type(effect) for effect in daemon.asks] == [Redirect]
+    assert daemon.answered(Redirect, Redirected(WORDS)).asks == ()
+
+
+def test_clients_are_resumed_in_observe_mode():
+    daemon = cluster(replace(TWO, targets={TargetName("pooler"): TargetPolicy(pauses=True)}))
+    stopping_primary(daemon.answered(Redirect, Redirected(WORDS)))
+    daemon.policy = replace(daemon.policy, mode=Mode.OBSERVE)
+    daemon.sees(PRIMARY, STANDBY)
     assert [type(effect) for effect in daemon.asks] == [Redirect]
     assert daemon.answered(Redirect, Redirected(WORDS)).asks == ()
 
