@@ -10,7 +10,7 @@ import os
 import random
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import yaml
@@ -23,6 +23,7 @@ from tests.lab.detection.trial import COMMITS_A_SECOND
 from tests.lab.harness import python_tree
 from tests.lab.harness.checks.claims import assert_claims_are_true
 from tests.lab.harness.checks.decision_replay import every_decision_comes_out_the_same
+from tests.lab.harness.clusters.installed import wait_for_short_lease
 from tests.lab.harness.clusters.quick import QuickCluster, wait_until_it_would_work
 from tests.lab.harness.hosts.host import UNPRIVILEGED_ID
 from tests.lab.harness.hosts.monitor import CLUSTER, DAEMON_SECTION, LENIENT, merged
@@ -42,7 +43,7 @@ set synchronous_commit = local;
 select count(pg_logical_emit_message(true, 'lag', repeat('x', 1000)))
   from generate_series(1, {LAG_MEGABYTES * 1000});
 """
-LAG_BYTES = "select pg_current_wal_lsn() - flush_lsn from pg_stat_replication"
+LAG_BYTES = "select max(pg_current_wal_lsn() - flush_lsn) from pg_stat_replication"
 # This is a table of its own, because `Lab.heal` empties the lab's, and conditions call it.
 REFUSE_SSH = f"""
 add table inet no_ssh
@@ -62,14 +63,17 @@ class Case:
     condition: Condition
     daemon: DaemonState
     has_lag: bool
+    has_keeper: bool = True
+    """Whether the pair has the default replication, and so the short lease."""
 
     def __str__(self) -> str:
-        return f"{self.condition.name}; {self.daemon}; {'with' if self.has_lag else 'no'} lag"
+        lag, keeper = "with" if self.has_lag else "no", "keeper" if self.has_keeper else "unmanaged"
+        return f"{self.condition.name}; {self.daemon}; {lag} lag; {keeper}"
 
 
 HARMLESS = tuple(c for c in CONDITIONS if not c.fails_over and not c.stops_primary)
 CASES = tuple(
-    Case(condition, daemon, has_lag)
+    Case(condition, daemon, has_lag, has_keeper=not condition.synchronous)
     for condition in HARMLESS
     for daemon in DaemonState
     if daemon is not DaemonState.STOPPED or not condition.needs_daemon
@@ -81,7 +85,13 @@ ABOUT_THE_DAEMONS_ACCESS = ("misconfigured", "partitioned", "blind")
 """The diagnoses of conditions that change nothing for the servers once the daemon has stopped."""
 
 
-def pairwise_cases() -> Iterator[Case]:
+def pairwise_cases() -> list[Case]:
+    """Return the cases for the default replication, and then the same ones without the keeper."""
+    cases = list(_alternating_cases())
+    return [*cases, *(replace(case, has_keeper=False) for case in cases if case.has_keeper)]
+
+
+def _alternating_cases() -> Iterator[Case]:
     """Yield each condition once in each state of the daemon, alternately with and without lag."""
     for case in CASES:
         condition, daemon = case.condition, case.daemon
@@ -98,7 +108,8 @@ def sample(seed: str) -> tuple[Case, Case]:
     cases = [
         case
         for case in CASES
-        if case.condition.prepare is nothing
+        if case.has_keeper
+        and case.condition.prepare is nothing
         and not (case.condition.sections or case.condition.own or case.condition.is_slow)
     ]
     first = generator.choice(cases)
@@ -119,7 +130,12 @@ class ProtectedPairs:
     @contextlib.contextmanager
     def pair_for(self, case: Case) -> Iterator[QuickCluster]:
         condition = case.condition
-        preparation = (condition.prepare, condition.sections, condition.synchronous)
+        preparation = (
+            condition.prepare,
+            condition.sections,
+            condition.synchronous,
+            case.has_keeper,
+        )
         if preparation != self._preparation:
             self.stop()
         try:
@@ -129,8 +145,9 @@ class ProtectedPairs:
                 directory.mkdir()
                 lab = self._lab.enter_context(Lab.start(directory))
                 self._pair, self._preparation = protected_pair(lab, case), preparation
-            else:
-                _enter_daemon_state(self._pair, case)
+            if case.has_keeper and not (condition.sections or condition.prepare is not nothing):
+                wait_for_short_lease(self._pair.pg1, [self._pair.pg2])
+            enter_daemon_state(self._pair, case)
             yield self._pair
             if _is_reversible(condition):
                 _restore(self._pair, case)
@@ -177,7 +194,7 @@ def _restore(cluster: QuickCluster, case: Case) -> None:
 
 
 def protected_pair(lab: Lab, case: Case) -> QuickCluster:
-    """Set a pair up, wait until its switch is armed, and put the daemon into the case's state."""
+    """Set a pair up, and wait until its switch is armed."""
     condition, monitor = case.condition, lab.monitor
     pg1 = lab.database_host("pg1", "192.0.2.11", PgdgServer)
     pg2 = lab.database_host("pg2", "192.0.2.12", PgdgServer)
@@ -189,7 +206,7 @@ def protected_pair(lab: Lab, case: Case) -> QuickCluster:
         lines = "".join(f"{peer.address} {NAMES[peer.name]}\n" for peer in lab.servers)
         server.run(["tee", "-a", "/etc/hosts"], input=lines)
     condition.prepare(lab)
-    _run_setup(lab, condition)
+    _run_setup(lab, case)
     daemon = monitor.start_daemon()
     wait_until_it_would_work(lab)
     cluster = QuickCluster(
@@ -198,7 +215,6 @@ def protected_pair(lab: Lab, case: Case) -> QuickCluster:
     journal = ["journalctl", "--no-pager", "-n", "30", "-t", "failoverd-watcher"]
     lab.add_evidence(lambda: pg1.run(journal, check=False).stdout + pg1.server_log_text[-3000:])
     _wait_until_protected(cluster, condition)
-    _enter_daemon_state(cluster, case)
     return cluster
 
 
@@ -210,7 +226,7 @@ def _wait_until_protected(cluster: QuickCluster, condition: Condition) -> None:
     cluster.ledger.wait_for(5, 30)  # Some conditions need the application's session.
 
 
-def _enter_daemon_state(cluster: QuickCluster, case: Case) -> None:
+def enter_daemon_state(cluster: QuickCluster, case: Case) -> None:
     if case.daemon is DaemonState.STOPPED:
         assert cluster.daemon.stop() == 0
     elif case.daemon is DaemonState.WITHOUT_SSH:
@@ -218,25 +234,26 @@ def _enter_daemon_state(cluster: QuickCluster, case: Case) -> None:
             server.run_in_network(["nft", "-f", "-"], input=REFUSE_SSH)
 
 
-def _run_setup(lab: Lab, condition: Condition) -> None:
+def _run_setup(lab: Lab, case: Case) -> None:
     """Run setup as root, and hand its files to the daemon's user.
 
     The lab's monitoring role and its password are kept, since conditions refer to them.
     """
-    monitor = lab.monitor
+    condition, monitor = case.condition, lab.monitor
     known_hosts = (monitor.etc / "known_hosts").read_text()
     monitor.give_login_to_root(lab.servers)
     for name in ("id_ed25519", "id_ed25519.pub", "known_hosts"):
         (monitor.etc / name).unlink()
     command = [*python_tree.failoverd_command(), "setup", "--yes", "--applications", "direct"]
-    command += ["--no-keeper", *(server.name for server in lab.servers)]
+    command += [*(() if case.has_keeper else ["--no-keeper"]), *(s.name for s in lab.servers)]
     result = monitor.run(command, check=False, timeout_s=300, env=python_tree.ENVIRONMENT)
     (lab.directory / "setup.txt").write_text(result.stdout + result.stderr)
     file = monitor.etc / "config.yaml"
     # Setup exits with 1 if a readiness check fails, which is the purpose of some preparations.
     is_prepared = condition.prepare is not nothing and file.exists()
     assert result.returncode == 0 or is_prepared, result.stdout + result.stderr
-    sections = merged({"synchronous": "unmanaged", "failover": LENIENT}, condition.sections)
+    unmanaged = {"synchronous": "unmanaged", "failover": LENIENT}
+    sections = merged({} if case.has_keeper else unmanaged, condition.sections)
     changes = {"clusters": {CLUSTER: sections}, "daemon": DAEMON_SECTION}
     file.write_text(yaml.safe_dump(merged(yaml.safe_load(file.read_text()), changes)))
     with (monitor.etc / "known_hosts").open("a") as trusted:

@@ -1,7 +1,8 @@
 """No harmless condition of the detection tests makes a safeguard stop the primary.
 
-`make harm` tries each condition in each state of the daemon, and with and without lag. `make lab`
-tries a sample of all combinations, which is seeded by the commit or by the variable HARM_SEED.
+`make harm` tries each condition in each state of the daemon, with and without lag and the keeper.
+`make lab` tries a sample on the default replication, whose switch stays armed on a busy machine.
+It is seeded by the commit or by the variable HARM_SEED.
 """
 
 import os
@@ -15,6 +16,7 @@ from tests.lab.safeguards.harm import (
     HARMLESS,
     ProtectedPairs,
     assert_harmless,
+    enter_daemon_state,
     pairwise_cases,
     protected_pair,
     sample,
@@ -41,7 +43,8 @@ def pairs(tmp_path_factory):
 
 def grouped(case):
     """Keep the cases of neighboring conditions on one worker, where they can share a pair."""
-    group = pytest.mark.xdist_group(str(HARMLESS.index(case.condition) // CONDITIONS_IN_A_GROUP))
+    number = HARMLESS.index(case.condition) // CONDITIONS_IN_A_GROUP
+    group = pytest.mark.xdist_group(f"{number}-{case.has_keeper}")
     return pytest.param(case, id=str(case), marks=group)
 
 
@@ -58,6 +61,7 @@ def test_postmaster_survives_a_sample_of_harmless_conditions(lab):
     first, second = sample(seed)
     print(f"HARM_SEED={seed}\n{first}\n{second}")  # noqa: T201
     cluster = protected_pair(lab, first)
+    enter_daemon_state(cluster, first)
     assert_harmless(cluster, first)
     if time.monotonic() - began < LAST_CASE_STARTS_WITHIN_S:
         cluster.pg2.wait_until_streaming()

@@ -11,7 +11,7 @@ import functools
 import json
 import random
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Self
 
@@ -150,10 +150,7 @@ class InstalledCluster(BootedCluster):
     def wait_for_short_lease(self) -> None:
         """Wait until a lost host would be replaced in the shortest time."""
         self.wait_until_protected()
-        self.primary.wait_for_sql(IS_RENEWED_BRIEFLY, "t", 120)
-        for standby in self.standbys:
-            standby.wait_for_sql(HAS_HOLD, "1", 60)
-        time.sleep(FULL_GRANTS_END_S + random.random())
+        wait_for_short_lease(self.primary, self.standbys)
 
     def boot_empty_host(self) -> str:
         """Boot pg3, to which root on the monitor can log in, and return its address."""
@@ -242,3 +239,10 @@ class InstalledCluster(BootedCluster):
         log = [f"{r['timestamp'][11:23]} {r['event']}" for r in self.log_records()[-50:]]
         status = self.monitor.failoverd_output("status") if self.monitor.is_on else ""
         return "\n".join([super().evidence(), "--- failoverd", *log, "--- status", status])
+
+
+def wait_for_short_lease(primary: DatabaseHost, standbys: Iterable[DatabaseHost]) -> None:
+    primary.wait_for_sql(IS_RENEWED_BRIEFLY, "t", 120)
+    for standby in standbys:
+        standby.wait_for_sql(HAS_HOLD, "1", 60)
+    time.sleep(FULL_GRANTS_END_S + random.random())
