@@ -22,6 +22,8 @@ from failoverd.core.facts.backoff import Backoff
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.dead_man import (
     HOLD_LANDS_WITHIN_S,
+    SLOW_HEARTBEAT_S,
+    SLOW_TTL_S,
     Arming,
     HostClockReading,
     Phase,
@@ -104,6 +106,8 @@ class DeadManRenewal:
         self._session: tuple[Node, SqlSession] | None = None
         self._sql_acknowledged_at = Instant(-FRESH_S)
         self._watcher_seen_at = Instant(-math.inf)
+        self._rests_until = -math.inf
+        """When a watcher that has a long lease will next look for a renewal."""
         self._last_report: WatcherReport | None = None
         """What this session read at that time."""
         self._quickest_s = math.inf
@@ -157,7 +161,7 @@ class DeadManRenewal:
                 self._close_session()
             if arming is not None:
                 if arming.names != self._names:
-                    self._names = arming.names
+                    self._names, self._rests_until = arming.names, -math.inf
                     self.renewals = replace(self.renewals, unwatched_since=None)
                 await renew(arming, self._watched.nodes[arming.node])
             if arming is None and self._watched.machine.in_procedure and self._is_leader:
@@ -182,6 +186,10 @@ class DeadManRenewal:
             return False
         report = machine.view.report(machine.dead_man.node)
         return not (report.is_shutting_down and (report.server is None or report.server.is_unused))
+
+    @property
+    def _is_renewed_over_sql(self) -> bool:
+        return clock.boottime() - max(self._sql_acknowledged_at, self._rests_until) < FRESH_S
 
     @property
     def _is_leader(self) -> bool:
@@ -210,10 +218,13 @@ class DeadManRenewal:
         is_near = all(self._round_trips_s[n] < NEAR_S for n in (arming.node, *arming.standbys))
         pace, now = node.address.budget.pace, clock.monotonic()
         is_quick = pace.level(now) < Level.OVERLOADED and not pace.lasting_delay_s(now)
+        is_quick = is_quick and not (report.is_starved or pace.was_just_slow(now))
         is_prompt = is_near and is_quick and not self._is_stopping
         return sized_grant_s(arming, machine, is_prompt=is_prompt)
 
     async def _renew_over_sql(self, arming: Arming, node: Node) -> None:
+        if arming.can_prove and clock.boottime() < self._rests_until:
+            return
         session = await self._open_session(node)
         if session is None:
             return
@@ -229,6 +240,8 @@ class DeadManRenewal:
             lead_s = report.lead_s(self._last_report, clock.boottime() - self._watcher_seen_at)
             self._last_report, self._watcher_seen_at = report, clock.boottime()
             self._note_pace(node, self._watcher_seen_at - asked_at, lag_s)
+            if report.is_starved and not report.is_stalled(arming):
+                self._note_starved(node)
         if report is not None and self._must_release(arming, node, report):
             await lease_session.request_release(session, arming.epoch, report, RENEW_LIMIT_S)
         elif report is not None:
@@ -237,6 +250,8 @@ class DeadManRenewal:
             stamped_at = Instant(clock.boottime() + (lead_s if grant_s else 0.0))
             if self._note_request(node, stamped_at, grant_s):
                 await lease_session.renew(session, arming.epoch, report, RENEW_LIMIT_S, grant_s)
+            if report.is_renewed and (grant_s or 0.0) > SLOW_TTL_S:
+                self._rests_until = self._watcher_seen_at - report.age_s + SLOW_HEARTBEAT_S
         if report is None or report.is_stalled(arming) or report.name not in arming.names:
             if has_answered:
                 self._note_unwatched(arming, asked_at)
@@ -261,8 +276,15 @@ class DeadManRenewal:
             return  # The delay may be our own.
         node.address.budget.pace.note_answer(took_s - self._quickest_s, clock.monotonic())
 
+    def _note_starved(self, node: Node) -> None:
+        """Tell the polls what they cannot see while the watcher has suspended their session."""
+        budget, now = node.address.budget, clock.monotonic()
+        budget.late_answer_at = now
+        if can_lengthen_lease(self._watched.machine):
+            budget.pace.note_starved(now)
+
     def _must_release(self, arming: Arming, node: Node, report: WatcherReport) -> bool:
-        """Give up a lease that an overloaded host would lose. Return whether to release it now.
+        """Report a lease that an overloaded host would lose. Return whether to release it now.
 
         This session is the only way to that host that needs no new process there.
         """
@@ -272,8 +294,10 @@ class DeadManRenewal:
         has_rule = self._watched.policy.max_commit_stall_s is not None
         is_stalled = has_rule and self._watched.machine.memory.is_stalled
         is_overloaded = pace.level(now) is Level.OVERLOADED and not is_stalled
-        is_overloaded = is_overloaded and not can_lengthen_lease(self._watched.machine)
-        if report.is_starved and report.name in arming.names and is_overloaded:
+        is_news = report.is_starved
+        if can_lengthen_lease(self._watched.machine):  # A poll may take too long to show it.
+            is_news = arming.is_sized and arming.ttl_s < SLOW_TTL_S
+        if is_news and report.name in arming.names and is_overloaded:
             why = too_slow_text(self._watched.machine)
             self._on_lost(DeadManLost(report.name, why, is_overloaded=True))
         current = self._arming
@@ -297,7 +321,7 @@ class DeadManRenewal:
         self._session = self._last_report = None
 
     async def _renew_over_ssh(self, arming: Arming, node: Node) -> None:
-        if clock.boottime() - self._sql_acknowledged_at < FRESH_S:
+        if self._is_renewed_over_sql:
             return
         if self._is_sql_merely_slow(node) or self._is_ssh_too_slow(node):
             return
@@ -317,7 +341,7 @@ class DeadManRenewal:
             self._note_lost(
                 arming, "the host no longer has it" if answer.done else failure_text(answer)
             )
-        elif clock.boottime() - self._sql_acknowledged_at >= FRESH_S:
+        elif not self._is_renewed_over_sql:
             self._report(arming, RenewalResult.UNANSWERED, failure_text(answer))
             report = self._watched.machine.view.report(node.name)
             # The poll must be later than the failure, or a host that was just lost would count.
@@ -360,9 +384,8 @@ class DeadManRenewal:
             self._held_at = now
             is_needed = is_worth_holding(arming, machine, clock.now(), self._watched.policy)
             return arming.standbys if is_needed else frozenset()
-        is_renewed = now - self._sql_acknowledged_at < FRESH_S
         delay_s = HOLD_BACKOFF.delay_s(self._hold_refusals)
-        is_due = is_renewed and now - self._hold_tried_at >= delay_s
+        is_due = self._is_renewed_over_sql and now - self._hold_tried_at >= delay_s
         if not is_due or sized_grant_s(arming, machine, is_prompt=True) is None:
             return frozenset()
         servers = {name: machine.view.server(name) for name in arming.standbys}

@@ -25,6 +25,8 @@ from failoverd.core.facts.dead_man import (
     RELEASE_LEAD_S,
     RENEWAL_SLACK_S,
     SHORT_BELOW_S,
+    SLOW_HEARTBEAT_S,
+    SLOW_TTL_S,
     TAKE_HOLD_EVERY_S,
     WITNESS_GRANT_S,
 )
@@ -70,6 +72,8 @@ _PLACEHOLDERS = {
     "__RELEASE_LEAD_CS__": f"{RELEASE_LEAD_S * 100:.0f}",
     "__RENEWAL_SLACK_CS__": f"{RENEWAL_SLACK_S * 100:.0f}",
     "__SHORT_BELOW_CS__": f"{SHORT_BELOW_S * 100:.0f}",
+    "__SLOW_HEARTBEAT_CS__": f"{SLOW_HEARTBEAT_S * 100:.0f}",
+    "__LONG_FROM_CS__": f"{(SLOW_TTL_S + RENEWAL_SLACK_S) * 100:.0f}",
     "__TAKE_HOLD_EVERY_CS__": f"{TAKE_HOLD_EVERY_S * 100:.0f}",
     "__WITNESS_GRANT_CS__": f"{WITNESS_GRANT_S * 100:.0f}",
 }

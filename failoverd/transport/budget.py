@@ -57,7 +57,7 @@ class ServerBudget:
     def __init__(self) -> None:
         self.pace = Pace()
         self.late_answer_at = Instant(-math.inf)
-        """When the server last answered a request after its caller had given up."""
+        """When the server last showed life by an answer that no poll has seen."""
         self._logins: set[Request] = set()
         self._abandoned: set[Request] = set()
         self._waiters: set[asyncio.Future[None]] = set()

@@ -8,7 +8,9 @@ Callers compare one ordered `Level`. The last row that applies gives it.
     DELAYED     the same, without 15 prompt answers since         those answers, or that minute
     LAGGING     the server is strained, or its delay is lasting   the end of both
     OVERLOADED  the lasting delay reaches 0.4 s, or a strained    the end of that delay or strain
-                server had one such answer in the last minute
+                server had an answer that slow in the last minute
+
+A server also counts as strained while its watcher reports that it lacks CPU time.
 
 A single stall therefore reaches only DELAYED, which suspends optional work.
 """
@@ -31,6 +33,7 @@ OVERLOADED_S = 0.4
 """A host with this delay may lose its lease, because a renewal needs four answers."""
 
 REMEMBERED_S = 60.0
+JUST_NOW_S = 3.0
 LASTING_ANSWERS = 3
 """How many slow answers make a delay lasting. A single stall says nothing about capacity."""
 
@@ -78,6 +81,14 @@ class Pace:
     def _overlaps_last_slow_answer(self, delay_s: float, at: Instant) -> bool:
         """Return whether one stall has delayed both answers, so that they count as one."""
         return bool(self._slow_answers) and at - delay_s < self._slow_answers[-1][0] - STRAINED_S
+
+    def note_starved(self, now: Instant) -> None:
+        """Take the watcher's word that the server is strained, if an answer was just slow too."""
+        if self.was_just_slow(now):
+            self._were_strained.extend([True] * STRAINED_ANSWERS)
+
+    def was_just_slow(self, now: Instant) -> bool:
+        return bool(self._slow_answers) and now - self._slow_answers[-1][0] < JUST_NOW_S
 
     def note_timeout(self) -> None:
         self._delay_s *= DECAY_PER_TIMEOUT

@@ -12,6 +12,7 @@ PARTS = (
     "watcher",
     "watcher_expiry",
     "watcher_overload",
+    "watcher_session",
     "watcher_starts",
 )
 

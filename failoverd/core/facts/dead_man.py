@@ -76,7 +76,7 @@ FIRES_WITHIN_S = 3.0
 That is 2 s by which a renewal outlasts the TTL, and 1 s to kill the server.
 """
 
-# host_program/program.py writes the next seven times into the watcher's script. A change alters
+# host_program/program.py writes the next eight times into the watcher's script. A change alters
 # the program's digest, and a host keeps its old value until `setup` replaces its scripts.
 
 WITNESS_GRANT_S = 3.0
@@ -117,6 +117,9 @@ TAKE_HOLD_EVERY_S = 2.5
 Each further attempt writes an error to the witness's log. Lengthening it has the same condition as
 for WITNESS_GRANT_S.
 """
+
+SLOW_HEARTBEAT_S = 3.0
+"""How often the watcher looks for a renewal while the last one was for SLOW_TTL_S or longer."""
 
 SHORT_GRANT_S, SHORT_MARGIN_S = 3.5, 0.5
 """What a short renewal grants, and how long the proof waits after it.
@@ -325,7 +328,7 @@ class Arming:
     refused: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
     """The standbys that should be witnesses, but did not answer the primary's host."""
     since: Instant = stored(Instant(0.0), added=True, on_restart=CUSTOM, timer=None)
-    """When the host confirmed the switch. Earlier probes may lack its markers."""
+    """When the switch was confirmed or got a longer TTL. Earlier probes may lack its markers."""
     keeper_host: str = stored("", added=True)
     """The host whose keeper may extend the lease while that host runs no daemon."""
     is_sized: bool = stored(False, added=True)

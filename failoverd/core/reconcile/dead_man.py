@@ -7,11 +7,12 @@ shuts down, unless dead_man_lease.py leaves it to a successor.
 from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.core.facts.backoff import Backoff
 from failoverd.core.facts.cluster import GateState
-from failoverd.core.facts.dead_man import FIRED, Arming, Phase
+from failoverd.core.facts.dead_man import FIRED, SLOW_TTL_S, Arming, Phase
 from failoverd.core.facts.values import Epoch, Instant, NodeName, Now, in_seconds
 from failoverd.core.failover.dead_man_fence import is_same_server_run
 from failoverd.core.policy import DeadManPolicy, Policy
 from failoverd.core.reconcile.dead_man_conditions import (
+    can_lengthen_lease,
     is_too_slow,
     too_slow_text,
     wanted_standbys,
@@ -54,7 +55,9 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
         case DaemonStops():
             return disarm_dead_man(machine, "failoverd is shutting down")
         case DeadManLost(is_overloaded=True) if arming is not None and event.name in arming.names:
-            if not machine.in_procedure:
+            if can_lengthen_lease(machine):
+                machine = _with_longer_ttl(machine, now, policy, is_overloaded=True)
+            elif not machine.in_procedure:
                 return disarm_dead_man(machine, event.why)
         case DeadManLost(name=name, why=why) if arming is not None and name in arming.names:
             machine = lose_dead_man(machine, arming.node, why, now)
@@ -76,7 +79,7 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
     reason = why_disarm(machine, policy)
     if reason:
         return disarm_dead_man(machine, reason)
-    machine = _with_longer_ttl(machine, policy)
+    machine = _with_longer_ttl(machine, now, policy)
     if machine.looked_at and machine.primary_report.logins_wait:
         # The standbys replay the primary's lock, so their delay must count from its end.
         machine = replace(machine, dead_man_unlike_since=None)
@@ -87,14 +90,17 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
     return _arm_or_disarm(machine, policy.dead_man, now, policy)
 
 
-def _with_longer_ttl(machine: Machine, policy: Policy) -> Machine:
+def _with_longer_ttl(
+    machine: Machine, now: Now, policy: Policy, *, is_overloaded: bool = False
+) -> Machine:
     """Allow longer renewals of a sized lease. That needs no request, which would take seconds."""
     arming = machine.dead_man
     if arming is None or not arming.is_sized or policy.dead_man is None or machine.in_procedure:
         return machine
-    ttl_s = wanted_ttl_s(machine, policy.dead_man)
-    is_longer = ttl_s > max(arming.ttl_s, policy.dead_man.ttl_s)
-    return replace(machine, dead_man=replace(arming, ttl_s=ttl_s)) if is_longer else machine
+    ttl_s = SLOW_TTL_S if is_overloaded else wanted_ttl_s(machine, policy.dead_man)
+    if ttl_s <= max(arming.ttl_s, policy.dead_man.ttl_s):
+        return machine
+    return replace(machine, dead_man=replace(arming, ttl_s=ttl_s, since=now.monotonic))
 
 
 def record_dead_man(

@@ -133,7 +133,7 @@ class DeadManLost:
     name: str
     why: str
     is_overloaded: bool = stored(False, added=True)
-    """Whether it still runs, but on a host that is too slow to keep its lease."""
+    """Whether it still runs, but on a host that is too slow for a lease of this length."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,6 +21,7 @@ LOG_IN_EVERY=60000 # how often that includes a login while the server writes no 
 WITNESS_GRANT=__WITNESS_GRANT_CS__
 OVERSLEPT_GRACE=180 # less than the 2 s that the daemon adds to every grant
 SHORT_BELOW=__SHORT_BELOW_CS__ # a renewal that grants less is short
+LONG_FROM=__LONG_FROM_CS__ SLOW_HEARTBEAT=__SLOW_HEARTBEAT_CS__ # for the renewals of an overloaded host
 TAKE_HOLD_EVERY=__TAKE_HOLD_EVERY_CS__
 WITHDRAW_EVERY=300
 CHECK_EVERY=2000 # how often the start gate and the watcher's unit are verified
@@ -79,7 +80,7 @@ run_main_loop() {
 	WHY_RELEASE='' WITNESSES='' SPARED=no GUARDED=0 CHECKS=0
 	ASKED=0 PASSED=0 LEFTOVER='' LEFTOVER_ON='' CLEANED=0 RELEASED=0 BASE_LSN=0 LAST_LSN=0 SAMPLES='' COVERED=0 ADVANCED=0
 	WITNESS_PSQL='' SESSION_WITNESS='' BEST_WITNESS='' QUESTION=0 WITHDRAWN=0 WITHDRAWS=no HELD=0 HOLD_TAKEN=0
-	OVERDUE_AT=0 MISSED_AT=0 IS_PAUSED=no IS_SIZED=no
+	OVERDUE_AT=0 MISSED_AT=0 IS_PAUSED=no IS_SIZED=no IS_LONG=no LATE_SAMPLE=0
 	LOGGED_IN=0 VERIFIED=0 UNITS_SUM=0 ENDED_JOBS='' TICKER='' TICKER_STARTED=0 BEAT_DUE=0
 	DELAYED_TICK=0 LATE_TICK=0 STARVED_SINCE=0 STALLED=0 LAST_REFUSED=0 SUSPENDED_PIDS='' BACKEND='' RENEWER='' RETAINED=0
 	SERVER='' SEARCHED=0 GONE=0 EXITED=no CRASH_STARTS=0 CRASH_STARTED=0 SERVING_PROCESS=/proc/0 SHUTDOWN_SEARCHED=0
@@ -179,7 +180,7 @@ load() {
 	case " $WITNESSES " in *" $SESSION_WITNESS "*) ;; *) close_witness_session ;; esac
 	if [ "$ARMED_ID" != "$ID" ]; then
 		ID=$ARMED_ID EPOCH=$ARMED_EPOCH PHASE=armed RENEWED=0 DEADLINE=0 LEFTOVER_ON='' ASKED=$NOW VOUCHED=$NOW COVERED=$NOW
-		VERIFIED=$NOW WITHDRAWS=no RETAINED=0 OVERDUE_AT=0 MISSED_AT=0 SPARED=no HOLD_TAKEN=0
+		VERIFIED=$NOW WITHDRAWS=no RETAINED=0 OVERDUE_AT=0 MISSED_AT=0 SPARED=no HOLD_TAKEN=0 IS_LONG=no
 		HELD=$NOW # Its first renewal may follow in a later event, so it is not abandoned yet.
 		scan
 		[ -z "$PROCESSES" ] || KILLED=0 DEADLINE=$((NOW + WITNESS_GRANT))
@@ -244,6 +245,7 @@ renew() {
 	[ "$2" -le "$COVERED" ] || COVERED=$2
 	length=${3:-$GRANT} overdue_at=$(($2 + MISSED_AFTER)) missed_at=$(($2 + MISSED_AFTER))
 	[ -z "${3-}" ] || overdue_at=$(($2 + length * 3 / 7)) missed_at=$(($2 + length * 3 / 7 + 70))
+	if [ "${3:-0}" -ge "$LONG_FROM" ]; then IS_LONG=yes; else IS_LONG=no; fi
 	[ "$missed_at" -le "$MISSED_AT" ] || OVERDUE_AT=$overdue_at MISSED_AT=$missed_at
 	if [ "${3:-$SHORT_BELOW}" -lt "$SHORT_BELOW" ]; then extend "$(($2 + length))" short; else extend "$(($2 + length))"; fi
 }
@@ -320,6 +322,9 @@ ask_witnesses() {
 	already_asked=
 	if ! is_missed; then
 		close_witness_session
+	elif awaits_late_renewal; then
+		[ "$HAS_ANSWERED" = no ] || ask_in_session
+		return 0
 	elif ask_in_session && [ "$((DEADLINE - NOW))" -gt "$OVERSLEPT_GRACE" ]; then
 		[ "$((NOW - COVERED))" -gt 200 ] || return 0
 		already_asked=$SESSION_WITNESS # Another witness may have more WAL.
@@ -380,6 +385,7 @@ note_witness() {
 # note_sample SENT BYTES BACKEND: remember how far the acknowledged commits reached at that time.
 note_sample() {
 	[ "$2" = "$LAST_LSN" ] || { ask_returning_standby && ADVANCED=$1; }
+	[ "$((NOW - $1))" -lt "$LATE_SAMPLE_AFTER" ] || LATE_SAMPLE=$NOW
 	SAMPLED=$1 LAST_LSN=$2 BACKEND=$3 SAMPLES="$SAMPLES $1:$2"
 	cover_samples
 }
@@ -436,6 +442,7 @@ should_release() {
 		find_titled '' || ! scan || [ -n "$PROCESSES" ]
 	elif is_suspended; then
 		WHY_RELEASE="this host is too slow to enforce it"
+		! may_get_long_lease
 	elif [ "$((NOW - RENEWED))" -ge "$HOLD" ] && [ "$((NOW - HELD))" -ge "$((HOLD / 2))" ]; then
 		WHY_RELEASE="failoverd has not renewed it for $(((NOW - RENEWED) / 100)) s"
 		[ "$MODE" != supervised ] || is_serving

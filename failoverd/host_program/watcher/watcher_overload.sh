@@ -12,12 +12,32 @@
 RELEASE_WITHIN=200 # after this, a renewal ends the suspension too
 PAUSE_LIMIT=350 SUSPEND_LIMIT=600 STARVED_SUSPEND_LIMIT=3000
 
+LATE_SAMPLE_AFTER=10 AWAIT_RENEWAL=1500
+
 is_suspended() { [ -n "$SUSPENDED_PIDS" ]; }
+
+# Succeed if the daemon has renewed lately, and can lengthen the lease of a slow host.
+may_get_long_lease() { [ "$IS_SIZED $IN_UNIT $STOPPING" = 'yes yes no' ] && [ "$((NOW - RENEWED))" -lt "$AWAIT_RENEWAL" ]; }
+
+# Succeed if a renewal may be missing only because this host is slow to pass it on. A login to a
+# witness would slow it further, so it is postponed for as long as that risks only a pause.
+awaits_late_renewal() {
+	may_get_long_lease || return 1
+	if is_suspended; then
+		[ "$((NOW - SUSPENDED))" -lt 150 ] || [ "$((NOW - LATE_TICK))" -lt 300 ] || return 1
+	else
+		[ "$SPARED" = short ] || { [ "$IS_LONG" = no ] && [ "$((DEADLINE - NOW))" -gt 300 ]; } || return 1
+	fi
+	[ "$((NOW - LATE_TICK))" -ge 300 ] && [ "$((NOW - LATE_SAMPLE))" -ge 200 ] || return 0
+	! { read_stat "/proc/${RENEWER:-0}" && [ "$STATE" = R ]; } || return 0
+	[ "$SENT" != "$SAMPLED" ] && [ "$((NOW - SENT))" -ge "$LATE_SAMPLE_AFTER" ] || return 1
+	[ "$((NOW - DELAYED_TICK))" -lt 300 ] || { read_backend && [ "$STATE" = R ]; }
+}
 
 # After a stall, this may be the watcher's last turn before the deadline, so it cannot wait for that.
 suspend_if_overloaded() {
 	[ "$IN_UNIT $STOPPING $PHASE" = 'yes no armed' ] && [ "$SPARED" != short ] && ! is_suspended && is_missed || return 0
-	is_starved || return 0
+	is_starved && { [ "$IS_LONG" = no ] || [ "$((DEADLINE - NOW))" -lt "$((LONG_FROM / 3))" ]; } || return 0
 	is_recent "$STALLED" || is_recent "$LAST_REFUSED" || [ "$NOW" -ge "$DEADLINE" ] || return 0
 	read_backend && is_not_stopped "$BACKEND" "$STATE" && begin_suspension || return 0
 	ASKED=0 LOGGED_IN=$NOW WITHDRAWN=0
@@ -110,7 +130,7 @@ note_refusal() {
 ask_to_continue() {
 	keep_session
 	if [ "$IS_PAUSED" = yes ] && ! is_starved; then interval=$ASK_EVERY; else interval=200; fi
-	[ "$((NOW - ASKED))" -ge "$interval" ] || return 0
+	[ "$((NOW - ASKED))" -ge "$interval" ] && ! awaits_late_renewal || return 0
 	ASKED=$NOW
 	in_background ask_peers_to_continue
 }

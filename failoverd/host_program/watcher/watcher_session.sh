@@ -38,7 +38,8 @@ prepare leave as select 'leaves' where case
   when position(convert_to(chr(10) || 'stopping', 'SQL_ASCII') in pg_read_binary_file('postmaster.pid', 0, 8192, true)) > 0
   then pg_terminate_backend(pg_backend_pid()) end;"
 
-# Query the server once a second, or twice while a renewal is missing.
+# Query the server once a second, or twice while a renewal is missing. A long lease needs fewer
+# queries, which spares the overloaded host.
 keep_session() {
 	if has_ended "$PSQL" "$QUERIES"; then
 		[ "$OPENED" = 0 ] || [ "$((NOW - OPENED))" -ge 100 ] || return 0
@@ -48,6 +49,8 @@ keep_session() {
 		[ "$((NOW - SENT))" -lt 3000 ] || ! read_backend || kill -TERM "$BACKEND" 2>/dev/null
 		return 0
 	elif [ "$((NOW - SENT))" -lt 45 ] && [ "$SENT" -ge "$RELEASED" ]; then
+		return 0
+	elif [ "$PHASE $IS_LONG" = 'armed yes' ] && [ "$((NOW - SENT))" -lt "$((SLOW_HEARTBEAT - 50))" ] && ! is_missed; then
 		return 0
 	fi
 	send_heartbeat

@@ -13,6 +13,7 @@ set_timer() {
 	case $PHASE in
 	armed)
 		period=$((BEAT_DUE > NOW ? (DEADLINE - NOW > 450 ? 450 : 230) : 100))
+		[ "$IS_LONG $period" != 'yes 450' ] || [ "$((MISSED_AT - NOW))" -le "$period" ] || period=$((MISSED_AT - NOW))
 		[ "$SPARED" != short ] || [ "$((NOW + period))" -le "$DEADLINE" ] || period=$((DEADLINE - NOW))
 		! is_missed || period=$(((DEADLINE < ASKED + ASK_EVERY ? DEADLINE : ASKED + ASK_EVERY) - NOW))
 		;;

@@ -10,7 +10,13 @@ import pytest
 
 from failoverd import clock
 from failoverd.core.facts.cluster import Outcome
-from failoverd.core.facts.dead_man import SHORT_GRANT_S, SHORT_MARGIN_S, Phase, last_asked_at
+from failoverd.core.facts.dead_man import (
+    SHORT_GRANT_S,
+    SHORT_MARGIN_S,
+    SLOW_TTL_S,
+    Phase,
+    last_asked_at,
+)
 from failoverd.core.facts.reserved_names import HOLD_SUFFIX
 from failoverd.core.facts.sync_guarantee import SyncGuarantee
 from failoverd.core.state.events import DeadManLost
@@ -405,6 +411,36 @@ def test_hold_that_has_appeared_counts_once_a_request_is_answered(renewer, is_in
     renewals = renewer.run(cluster, 60)
     asked_at = last_asked_at(PG2, BEGAN + 60, renewals, BEGAN if is_inherited else None)
     assert BEGAN + 30 < asked_at < BEGAN + 45
+
+
+def test_long_lease_is_renewed_only_as_often_as_its_watcher_looks(renewer):
+    renewer.run(sized_cluster(renewer, ScriptedHost()), 30, ttl_s=SLOW_TTL_S)
+    assert 7 <= len(renewer.sql.renewals) <= 11
+    assert len(renewer.ssh.renewals) <= 1, "only the first one may go over SSH"
+
+
+class SlowSession(ScriptedSession):
+    """A primary that answers promptly, except once after 5 s, when its watcher shows `shown`."""
+
+    def __init__(self, shown: str) -> None:
+        super().__init__()
+        self._later = [shown]
+
+    async def again(self, statement, *, timeout_s):
+        if self._later and virtual_now() - BEGAN > 5:
+            self.shown = await asyncio.sleep(0.6, self._later.pop())
+        return await super().again(statement, timeout_s=timeout_s)
+
+
+@pytest.mark.parametrize(("word", "is_overloaded"), [("watcher", False), ("wavering", True)])
+def test_one_slow_answer_is_an_overload_only_if_the_watcher_is_starved(
+    renewer, monkeypatch, word, is_overloaded
+):
+    renewer.sql = SlowSession(f"failoverd_{word} {LEASE}")
+    monkeypatch.setattr(dead_man_renewal, "connect", renewer.sql.connect)
+    renewer.run(sized_cluster(renewer, ScriptedHost()), 6.9)
+    assert [event.is_overloaded for event in renewer.lost] == [True] * is_overloaded
+    assert (renewer.watched.nodes[PG1].address.budget.late_answer_at > BEGAN) is is_overloaded
 
 
 class SteppedSession(ScriptedSession):

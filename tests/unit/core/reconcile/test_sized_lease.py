@@ -13,7 +13,7 @@ from failoverd.core.reconcile.dead_man import update_dead_man
 from failoverd.core.reconcile.dead_man_lease import sized_grant_s
 from failoverd.core.reconcile.keeper import keeper_order
 from failoverd.core.state.effects import Fence
-from failoverd.core.state.events import Observed
+from failoverd.core.state.events import DeadManLost, Observed
 from failoverd.core.state.results import StillAlive
 from tests.support.builders import PG1, PG2, WORDS, gone
 from tests.support.lease import fencing_cluster, leased_cluster, witness
@@ -91,6 +91,16 @@ def test_sized_lease_is_lost_once_an_older_watcher_resumes_it(
     facts = replace(host.facts, dead_man="armed", has_sized_watcher=is_watcher_sized)
     host = replace(host, facts=facts, look=replace(host.look, began_at=at))
     assert after_poll(cluster, sized(cluster.machine), host=host).dead_man.phase is phase
+
+
+def test_overload_that_the_renewals_see_lengthens_the_lease_beyond_the_next_prompt_poll():
+    cluster = leased_cluster()
+    machine = with_silent_stream(sized(cluster.machine, since=Instant(0.0)), 0.0)
+    event = DeadManLost(machine.dead_man.name, "it is slow", is_overloaded=True)
+    machine = update_dead_man(machine, event, cluster.now, cluster.policy)
+    assert (machine.dead_man.phase, machine.dead_man.ttl_s) == (Phase.ARMED, SLOW_TTL_S)
+    machine = after_poll(cluster, machine, began_at=cluster.now.monotonic + 1)
+    assert (machine.dead_man.phase, machine.dead_man.ttl_s) == (Phase.ARMED, SLOW_TTL_S)
 
 
 def test_asynchronous_lease_is_not_lengthened():

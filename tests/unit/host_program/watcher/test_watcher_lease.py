@@ -16,6 +16,7 @@ ARMED = f"""
     NOW={DEADLINE_CS - 10} DEADLINE={DEADLINE_CS} RENEWED={DEADLINE_CS - 700} HANDLED=$NOW
     RETAINED=0 BASE_LSN=0 LAST_LSN=0 COVERED=0 QUESTION=0 ASKED=$NOW VERIFIED=$NOW WITHDRAWN=$NOW
     SAMPLED=0 OVERDUE_AT=$((RENEWED + 250)) MISSED_AT=$((RENEWED + 250)) IS_PAUSED=no
+    IS_LONG=no
     keep_session() {{ :; }}
     ask_witnesses() {{ :; }}
     keep_down() {{ echo killed; }}
