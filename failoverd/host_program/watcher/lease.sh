@@ -15,6 +15,7 @@
 #   disarmed   the boot and the time of the last request to disarm, if there was room for it
 
 BEAT_LIMIT=250 # centiseconds; an armed watcher writes its state every second
+NEXT_WATCHER_WITHIN=3000 # how long systemd may take to restart the watcher on a starved host
 
 # Set LEASE, and WATCHER_UID to the user that the watcher runs as. That user owns the state
 # directory, because the watcher executes the record. AS_WATCHER is the prefix that switches to it.
@@ -153,8 +154,16 @@ release_lease() {
 		send_event releases "$WATCHER_EPOCH" "$WATCHER_ID" "${1-}"
 		wait_for 150 0.01 is_released
 	else
+		[ -n "${1-}" ] || ! awaits_next_watcher || return 1
 		! read_armed || remove_files "$LEASE/armed.$ARMED_ID" 2>/dev/null || [ "$ARMED_ID $WATCHER_PHASE" = "$WATCHER_ID released" ]
 	fi
+}
+
+# Succeed if a watcher has just died, and left the server suspended beyond its lease. The next one
+# would continue the server if it found no lease.
+awaits_next_watcher() {
+	is_armed_phase "$WATCHER_PHASE" && [ -e "$RUN/suspended" ] && [ ! -s "$RUN/suspended" ] && read_now || return 1
+	[ "$NOW" -ge "$WATCHER_DEADLINE" ] && [ "$((NOW - WATCHER_BEAT))" -lt "$NEXT_WATCHER_WITHIN" ]
 }
 
 is_released() { read_watcher && ! is_armed_phase "$WATCHER_PHASE"; }

@@ -1,6 +1,8 @@
 """A short lease suspends the server at its end, and a witness's grant takes the hold (rule 21)."""
 
 import contextlib
+import os
+import signal
 import subprocess
 from pathlib import Path
 
@@ -135,3 +137,15 @@ async def test_late_answer_costs_only_a_pause(primary, standby, voucher):
         primary.wait_until_writable()
         assert (postgres.postmaster_pid(primary.server), primary.watcher().phase) == (pid, "armed")
     assert markers(standby) == [name]
+
+
+@pytest.mark.campaign
+async def test_request_to_disarm_does_not_make_the_next_watcher_continue_a_server(primary, standby):
+    await arm_short(primary, standby, is_frozen=True)
+    pid = postgres.postmaster_pid(primary.server)
+    wait_until(lambda: primary.watcher().phase == "expired", "the server is suspended")
+    os.kill(primary.watcher().pid, signal.SIGKILL)
+    await primary.host.act("dead_man_disarm")
+    with primary.watcher_as_unit():
+        assert state_of(pid) in ("T", "Z", "gone")
+        primary.wait_until_down()
