@@ -23,6 +23,8 @@ may_get_long_lease() { [ "$IS_SIZED $IN_UNIT $STOPPING" = 'yes yes no' ] && [ "$
 # witness would slow it further, so it is postponed for as long as that risks only a pause.
 awaits_late_renewal() {
 	may_get_long_lease || return 1
+	# One witness can keep the lease, but only all peers can revive it, and another one may be down.
+	case $PHASE:$FD_peers in armed:*"$LINE_END"*) return 1 ;; esac
 	if is_suspended; then
 		[ "$((NOW - SUSPENDED))" -lt 150 ] || [ "$((NOW - LATE_TICK))" -lt 300 ] || return 1
 	else

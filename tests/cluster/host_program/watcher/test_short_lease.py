@@ -38,10 +38,10 @@ def renew(primary):
     return sent_cs
 
 
-async def arm_short(primary, standby, *, is_frozen=False):
+async def arm_short(primary, standby, *others, is_frozen=False):
     """Arm the switch, create the hold, and renew until the deadline stems from a short grant."""
     with primary.renewing():
-        answer = await primary.arm(standby, mode="sized", ttl="500")
+        answer = await primary.arm(standby, *others, mode="sized", ttl="500")
         assert answer.field("sized") == "yes"
         name, host = answer.field("arming"), host_client(standby)
         identity = {"system_identifier": (await host.facts()).system_identifier}
@@ -149,3 +149,18 @@ async def test_request_to_disarm_does_not_make_the_next_watcher_continue_a_serve
     with primary.watcher_as_unit():
         assert state_of(pid) in ("T", "Z", "gone")
         primary.wait_until_down()
+
+
+@pytest.mark.campaign
+async def test_witness_keeps_the_lease_of_a_late_watcher_while_another_peer_is_down(
+    primary, standby, installation, work_dir
+):
+    await arm_short(primary, standby, installation.server("pg3", work_dir))
+    pid, sent_cs = postgres.postmaster_pid(primary.server), renew(primary)
+    wait_until(lambda: primary.watcher().renewed == sent_cs, "the last renewal is seen")
+    os.kill(primary.watcher().pid, signal.SIGSTOP)
+    wait_until(lambda: uptime_cs() > sent_cs + 125, "a beat is late")
+    os.kill(primary.watcher().pid, signal.SIGCONT)
+    primary.wait_for_beat(sent_cs + 2 * SHORT_CS)
+    primary.wait_until_writable()
+    assert postgres.postmaster_pid(primary.server) == pid

@@ -8,7 +8,9 @@ MISSED = """
     ID=this EPOCH=7 PHASE=armed GRANT=700 IN_UNIT=yes STOPPING=no IS_SIZED=yes IS_LONG=no
     NOW=100000 RENEWED=$((NOW - 200)) DEADLINE=$((NOW + 150)) SPARED=short MISSED_AT=$NOW
     SENT=$NOW SAMPLED=$NOW LATE_SAMPLE=0 LATE_TICK=0 DELAYED_TICK=0 STALLED=0 RELEASED=0
-    WITNESSES=pg2 OVERDUE_AT=0 COVERED=$NOW
+    FD_peers='pg2 host=pg2' WITNESSES=pg2 OVERDUE_AT=0 COVERED=$NOW
+    LINE_END='
+'
     SUSPENDED_PIDS='' HAS_ANSWERED=no LOGGED_IN=0 HOLD=6000 HELD=$NOW
     is_serving() { :; }
     is_starved() { [ "$((NOW - LATE_TICK))" -lt 1000 ]; }
@@ -19,6 +21,7 @@ MISSED = """
 """A short lease whose renewal has just been missed."""
 UNANSWERED = "SENT=$((NOW - 50)) SAMPLED=$((NOW - 150))"
 SUSPENDED = "SUSPENDED_PIDS=1 SUSPENDED=$((NOW - 200))"
+TWO_PEERS = "FD_peers='pg2 host=pg2\npg3 host=pg3'"
 
 
 @pytest.mark.parametrize(
@@ -36,6 +39,8 @@ SUSPENDED = "SUSPENDED_PIDS=1 SUSPENDED=$((NOW - 200))"
         (f"LATE_SAMPLE=$NOW {SUSPENDED}", True),
         (f"LATE_TICK=$NOW {SUSPENDED}", False),
         (f"LATE_TICK=$NOW {SUSPENDED} RENEWED=$((NOW - 1500))", True),
+        (f"LATE_TICK=$NOW {TWO_PEERS}", True),
+        (f"LATE_TICK=$NOW {TWO_PEERS} {SUSPENDED}", True),
     ],
 )
 def test_login_waits_for_a_late_renewal_only_while_that_risks_no_kill(state, logs_in):
