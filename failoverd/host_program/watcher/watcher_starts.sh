@@ -31,11 +31,12 @@ notice_exit() {
 	want_start
 }
 
-# A daemon that renews the lease can see the crash, and decides itself.
+# A daemon that renews the lease can see the crash, and decides itself. The last renewal of a long
+# lease is normally several seconds old.
 has_waited_for_daemon() {
 	if ! is_armed_phase "$PHASE"; then
 		[ "$((NOW - GONE))" -ge "$CRASH_WAIT" ]
-	elif [ "$((GONE - RENEWED))" -ge "$MISSED_AFTER" ]; then
+	elif [ "$((GONE - RENEWED))" -ge "$MISSED_AFTER" ] && { [ "$IS_LONG" = no ] || [ "$GONE" -ge "$MISSED_AT" ]; }; then
 		[ "$((NOW - GONE))" -ge "$UNATTENDED_CRASH_WAIT" ]
 	else
 		is_missed && [ "$((NOW - GONE))" -ge "$ARMED_CRASH_WAIT" ]
