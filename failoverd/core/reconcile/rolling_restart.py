@@ -136,8 +136,14 @@ def owes_primary_a_start(machine: Machine) -> bool:
 
 
 def _only_observes(machine: Machine, policy: Policy) -> bool:
-    """Return whether observe mode applies. Another manager may have replaced a stopped primary."""
-    is_deferred = owes_primary_a_start(machine) and not machine.memory.other_managers
+    """Return whether observe mode applies. Another manager may have replaced a stopped primary.
+
+    The reload that sets the mode cancels a call in progress, which is therefore repeated.
+    """
+    plan = machine.rolling_restart
+    is_calling = plan is not None and plan.retry_at is None and _is_restarting_primary(machine)
+    is_unfinished = is_calling or owes_primary_a_start(machine)
+    is_deferred = is_unfinished and not machine.memory.other_managers
     return mode_of(machine, policy) is Mode.OBSERVE and not is_deferred
 
 

@@ -104,6 +104,8 @@ class Invariants:
         self.slots = SlotChecks(world, self.fail)
         self.planned_work = PlannedWorkChecks(world, self.fail)
         self.handovers = HandoverChecks(world, self.fail)
+        self.restarts_begun: set[tuple[str, Effect]] = set()
+        """Each daemon's calls that restart a primary, which it may repeat after a reload."""
         self.armed_at_freeze: set[tuple[str, int]] = set()
         """The epochs in which each daemon requested a freeze while it could rely on its switch."""
         self.failovers = 0
@@ -465,10 +467,13 @@ class Invariants:
             allowed |= CloseTarget | ReadSettings | Freeze
         acts = [e for e in ask.effects if not isinstance(e, allowed)]
         acts = [e for e in acts if not _ends_restart(e, d.machine)]
+        acts = [e for e in acts if not (observes and (d.name, e) in self.restarts_begun)]
         if acts and (observes or isinstance(d.machine.state, Paused)):
             self.fail(f"{d.name} acts although it may not: {ask.effects}")
         for effect in ask.effects:
             self.beliefs.asks(d, effect)
+            if isinstance(effect, StopAndStart) and effect.as_primary:
+                self.restarts_begun.add((d.name, effect))
             if isinstance(effect, Freeze) and d.machine.dead_man and d.machine.dead_man.can_prove:
                 self.armed_at_freeze.add((d.name, effect.epoch))
         kept = None if d.journal is None else loads(Machine, d.journal)

@@ -173,6 +173,16 @@ def test_observe_mode_begins_once_the_restarted_primary_is_back(primary, is_daem
     assert daemon.machine.rolling_restart.failure == "failover.mode is observe."
 
 
+def test_reload_to_observe_mode_repeats_the_call_that_it_has_cancelled():
+    """Without a reply, the clients of a running primary would stay paused until the timeout."""
+    daemon = poll_until(stopping_primary(cluster()), RollingStep.RESTARTING)
+    call = daemon.asked(StopAndStart)
+    daemon.policy = replace(daemon.policy, mode=Mode.OBSERVE)
+    assert daemon.sees(PRIMARY, STANDBY).asked(StopAndStart) == call
+    daemon.answered(StopAndStart, EffectFailed("", WORDS)).sees(PRIMARY, STANDBY, after=2)
+    assert (step(daemon), daemon.asked(StopAndStart)) == (RollingStep.STOPPED, [])
+
+
 def test_stopped_primary_is_left_to_another_manager():
     def stopped_beside_patroni(name, at):
         report = STOPPED(name, at)
