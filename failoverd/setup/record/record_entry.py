@@ -85,6 +85,8 @@ def decode_entry(stored: Mapping[str, str]) -> Entry:
         kind, arguments = _convert_earlier_entry(stored)
     take_back = stored["take_back"]
     if kind == Kind.ROLE:  # This is saved again, so that it also works after a downgrade.
+        if {"opposite", "role"} - arguments.keys():
+            raise ValueError("the role's entry is incomplete")
         arguments["opposite"] = with_later_revokes(arguments["opposite"], arguments["role"])
         take_back = Step(stored["node"], stored["title"], Kind.ROLE, arguments).take_back
     return Entry(

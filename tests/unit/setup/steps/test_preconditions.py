@@ -99,7 +99,10 @@ def test_lost_connection_does_not_make_steps_look_done(tmp_path):
         what_is_left([step], {"pg1": lost})
 
 
-@pytest.mark.parametrize("text", ["{", "7", "[7]", '[{"title": "a"}]', "\udcff"])
+ROLE_WITHOUT_SQL = '[{"target": "", "node": "", "title": "a", "take_back": "", "on": "primary"}]'
+
+
+@pytest.mark.parametrize("text", ["{", "7", "[7]", '[{"title": "a"}]', "\udcff", ROLE_WITHOUT_SQL])
 def test_damaged_record_is_reported(tmp_path, text):
     (tmp_path / "setup.json").write_text(text, errors="surrogateescape")
     result = CliRunner().invoke(cli, ["-c", f"{tmp_path}/config.yaml", "setup", "--undo", "--yes"])
