@@ -188,8 +188,13 @@ class DeadManRenewal:
         return not (report.is_shutting_down and (report.server is None or report.server.is_unused))
 
     @property
+    def _unrenewed_s(self) -> float:
+        """How long the last acknowledgment over SQL has been outdated."""
+        return clock.boottime() - max(self._sql_acknowledged_at, self._rests_until)
+
+    @property
     def _is_renewed_over_sql(self) -> bool:
-        return clock.boottime() - max(self._sql_acknowledged_at, self._rests_until) < FRESH_S
+        return self._unrenewed_s < FRESH_S
 
     @property
     def _is_leader(self) -> bool:
@@ -422,7 +427,7 @@ class DeadManRenewal:
         """Return how many slots the witness needs as a primary, unless the hold is urgent."""
         machine = self._watched.machine
         server = machine.view.server(witness)
-        if server is None or clock.boottime() - self._sql_acknowledged_at >= HOLD_EVERY_S:
+        if server is None or self._unrenewed_s >= HOLD_EVERY_S:
             return 0
         if arming.marker + HOLD_SUFFIX in server.markers:
             return 0  # The request only dates the hold.
