@@ -71,9 +71,14 @@ class Case:
         return f"{self.condition.name}; {self.daemon}; {lag} lag; {keeper}"
 
 
+def _allows_keeper(condition: Condition) -> bool:
+    """Return False for a condition with its own replication, or with a pooler, which has none."""
+    return not condition.synchronous and condition.sections is not BEHIND_POOLER
+
+
 HARMLESS = tuple(c for c in CONDITIONS if not c.fails_over and not c.stops_primary)
 CASES = tuple(
-    Case(condition, daemon, has_lag, has_keeper=not condition.synchronous)
+    Case(condition, daemon, has_lag, has_keeper=_allows_keeper(condition))
     for condition in HARMLESS
     for daemon in DaemonState
     if daemon is not DaemonState.STOPPED or not condition.needs_daemon
@@ -220,7 +225,8 @@ def protected_pair(lab: Lab, case: Case) -> QuickCluster:
 
 def _wait_until_protected(cluster: QuickCluster, condition: Condition) -> None:
     # The switch cannot be armed through PgBouncer, which rejects the options of its connection.
-    if condition.sections is not BEHIND_POOLER:
+    is_manual = condition.sections.get("failover", {}).get("mode") == "manual"
+    if condition.sections is not BEHIND_POOLER and not is_manual:
         cluster.wait_until(lambda: cluster.status()["dead_man"]["armed"], 60, "the switch is armed")
     cluster.wait_until(lambda: not is_gate_open(cluster.pg1), 30, "the gate is closed")
     cluster.ledger.wait_for(5, 30)  # Some conditions need the application's session.
@@ -254,6 +260,8 @@ def _run_setup(lab: Lab, case: Case) -> None:
     assert result.returncode == 0 or is_prepared, result.stdout + result.stderr
     unmanaged = {"synchronous": "unmanaged", "failover": LENIENT}
     sections = merged({} if case.has_keeper else unmanaged, condition.sections)
+    if condition.sections is BEHIND_POOLER:  # It has no TLS.
+        sections = merged(sections, {"sql": {"sslmode": "disable"}})
     changes = {"clusters": {CLUSTER: sections}, "daemon": DAEMON_SECTION}
     file.write_text(yaml.safe_dump(merged(yaml.safe_load(file.read_text()), changes)))
     with (monitor.etc / "known_hosts").open("a") as trusted:
