@@ -3,9 +3,6 @@
 import getpass
 import gzip
 import json
-import os
-import subprocess
-import sys
 from dataclasses import replace
 from pathlib import Path
 
@@ -18,7 +15,7 @@ from failoverd.setup.undo.undo import _Undo
 from failoverd.setup.undo.undo_survey import Survey
 from tests.compatibility import setup_record
 from tests.compatibility.setup_record import LOCAL, ORIGINAL_FILES, all_steps
-from tests.support.releases import package_before
+from tests.support.releases import run_previous_release
 
 pytestmark = pytest.mark.long
 
@@ -35,12 +32,6 @@ def restore(release, folder):
         if name == "setup.json":  # Only this record is undone, which needs a real user.
             own = own.replace("RECORDED_OWNER", getpass.getuser())
         (folder / name).write_text(own)
-
-
-def run_previous_release(verb, folder):
-    environment = {**os.environ, "PYTHONPATH": str(package_before())}
-    words = [sys.executable, setup_record.__file__, verb, folder]
-    subprocess.run(words, env=environment, check=True)
 
 
 def files_in(folder):
@@ -69,14 +60,14 @@ def test_record_of_an_earlier_release_is_recognized_and_undone(release, tmp_path
 def test_previous_release_undoes_this_record(tmp_path):
     setup_record.write(tmp_path)
     assert "top secret" not in (tmp_path / "setup.json").read_text()
-    run_previous_release("undo", tmp_path)
+    run_previous_release(setup_record, "undo", tmp_path)
     assert files_in(tmp_path) == ORIGINAL_FILES
 
 
 @pytest.mark.campaign
 def test_edit_during_a_downgrade_is_followed_after_the_upgrade(tmp_path):
     setup_record.write(tmp_path)
-    run_previous_release("follow", tmp_path)
+    run_previous_release(setup_record, "follow", tmp_path)
     setup_record.follow(tmp_path)
     setup_record.undo(tmp_path)
     assert files_in(tmp_path) == ORIGINAL_FILES

@@ -82,3 +82,9 @@ import json, sys
 from failoverd.host_program.program import installed
 print(installed(json.loads(sys.argv[1])), end="")
 """
+
+
+def run_previous_release(module, *arguments) -> None:
+    """Run one of the tests' modules as a script that imports the previous release."""
+    environment = {**os.environ, "PYTHONPATH": str(package_before())}
+    subprocess.run([sys.executable, module.__file__, *arguments], env=environment, check=True)

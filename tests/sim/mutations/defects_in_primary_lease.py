@@ -26,7 +26,7 @@ _STARTS = of(
 _RENEWALS = of(
     ("no-renewal-over-sql", "        session = await self._open_session(node)\n", "        session = None\n",
      "A primary without SSH is not renewed."),
-    ("no-renewal-over-ssh", "        if clock.boottime() - self._sql_acknowledged_at < FRESH_S:\n", "        if True:\n",
+    ("no-renewal-over-ssh", "        if self._is_renewed_over_sql:\n", "        if True:\n",
      "A primary that refuses SQL is not renewed."),
     ("renewed-only-while-armed", "    if arming is None or arming.node != machine.memory.primary or machine.promotion_requested:\n", "    if arming is None or not arming.can_prove or arming.node != machine.memory.primary or machine.promotion_requested:\n",
      "Renewals end before the host has confirmed the release."),

@@ -12,7 +12,7 @@ from failoverd.setup.hosts.shell import Shell
 from failoverd.setup.record.record import Record
 from failoverd.setup.steps.steps import monitoring_role, synchronous_privileges
 from tests.compatibility import setup_record
-from tests.compatibility.test_setup_record import run_previous_release
+from tests.support.releases import run_previous_release
 
 pytestmark = pytest.mark.long
 
@@ -44,7 +44,7 @@ def test_role_is_dropped_despite_privileges_that_a_later_setup_has_granted(
     record.save(record.made)
 
     if is_downgraded:
-        run_previous_release("undo", tmp_path)
+        run_previous_release(setup_record, "undo", tmp_path)
     else:
         setup_record.undo(tmp_path)
     assert postgres.sql(primary, "select count(*) from pg_roles where rolname ~ '^Mon';") == "0"
