@@ -49,9 +49,9 @@ COPIED_SLOT = Bound("The outage with a copied slot", 0.90, 0.31)
 SYNCHRONIZED_SLOT = Bound("The outage with a synchronized slot", 0.32, 0.31, margin=0.5)
 """The baseline of both has no slot. This one is so short that scheduling alone adds a quarter."""
 VIRTUAL_IP = {
-    "switchover": Bound("The virtual IP's outage in a switchover", 1.70, 0.33),
-    "crash": Bound("The virtual IP's outage after a crash", 1.64, 0.32),
-    "lost host": Bound("The virtual IP's outage after a lost host", 10.27, 9.64, margin=0.15),
+    "switchover": Bound("The virtual IP's outage in a switchover", 2.95, 0.99),
+    "crash": Bound("The virtual IP's outage after a crash", 3.32, 1.23),
+    "lost host": Bound("The virtual IP's outage after a lost host", 7.20, 4.29, margin=0.15),
 }
 """The baseline is the direct client."""
 LARGE_OUTAGE = {

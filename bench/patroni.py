@@ -4,6 +4,7 @@ Patroni is installed once under .cache and is not part of failoverd.
 """
 
 import functools
+import json
 import subprocess
 import sys
 from pathlib import Path
@@ -26,7 +27,7 @@ from tests.lab.harness.lab import Lab
 from tests.lab.harness.services.etcd import Member, wait_for_store
 from tests.support.waiting import wait_until
 
-PACKAGES = ("patroni[etcd3]==4.1.5", "psycopg[binary]==3.3.10")
+PACKAGES = ("patroni[etcd3]==5.0.0", "psycopg[binary]==3.3.11")
 PLACE = Path(__file__).parents[1] / ".cache/patroni"
 STORE_ADDRESS = "192.0.2.41"
 TUNED = {"loop_wait": 1, "retry_timeout": 3, "ttl": 20, "primary_start_timeout": 0}
@@ -71,6 +72,14 @@ def managed_pair(lab: Lab) -> tuple[DatabaseHost, DatabaseHost, Member]:
 def answers(host: DatabaseHost, path: str = "/health") -> bool:
     url = f"http://{host.address}:8008{path}"
     return host.run(["curl", "-sf", "-m", "2", url], check=False).returncode == 0
+
+
+def switch_over(old: DatabaseHost, new: DatabaseHost) -> None:
+    old.sql("checkpoint")  # failoverd does this itself, and a careful operator would.
+    request = json.dumps({"leader": old.name, "candidate": new.name})
+    command = ["curl", "-s", "-d", request, f"http://{old.address}:8008/switchover"]
+    # A standby that has only just rejoined is refused.
+    wait_until(lambda: old.run(command) and answers(new, "/primary"), 60, "Patroni switches over")
 
 
 def configuration(host: DatabaseHost, etcd_url: str) -> dict[str, Any]:

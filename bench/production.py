@@ -122,9 +122,7 @@ def inject(fault: str, cluster: BootedCluster, old: PoweredServer, new: PoweredS
     elif isinstance(cluster, InstalledCluster):
         cluster.monitor.failoverd("switchover", "--yes", timeout_s=LIMIT_S)
     else:
-        old.sql("checkpoint")  # failoverd does this itself, and a careful operator would.
-        request = json.dumps({"leader": old.name, "candidate": new.name})
-        old.run(["curl", "-s", "-d", request, f"http://{old.address}:8008/switchover"])
+        patroni.switch_over(old, new)
 
 
 def run_trial(production: Production, fault: str) -> dict[str, float]:

@@ -1,11 +1,12 @@
 """Measure the outage of clients that reach the primary by different routes. Requires root.
 
-One pair, as `setup` installs it, has four clients at once. The direct one keeps a session on each
+One pair on the default settings has four clients at once. The direct one keeps a session on each
 node, so it shows the shortest possible outage. The others go through HAProxy with the configuration
 that `setup` prints, through PgBouncer and through a virtual IP. They give up on a silent connection
-after 2 s. Fails on a regression from the virtual IP's figures in bench/bounds.py.
+after 2 s. Then a synchronous pair under Patroni, with its fastest settings, has a direct client.
+Fails on a lost commit, or on a regression from the virtual IP's figures in bench/bounds.py.
 
-    python -m bench.routes [--trials 5] [--write docs/performance.md]
+    python -m bench.routes [--trials 5] [--without-patroni] [--write docs/performance.md]
 """
 
 import argparse
@@ -18,11 +19,13 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from bench import bounds
+from bench import bounds, patroni
 from bench.page import medians, write
+from bench.patroni_cluster import PatroniCluster
+from bench.unattended import PATRONI
 from tests.lab.harness.clients.health_checks import PrintedProxy
 from tests.lab.harness.clients.ledger import Ledger
-from tests.lab.harness.clusters.booted import RECOVERY_S
+from tests.lab.harness.clusters.booted import HAS_SYNCHRONOUS_STANDBY, RECOVERY_S, BootedCluster
 from tests.lab.harness.clusters.installed import InstalledCluster
 from tests.lab.harness.hosts.powered import DebianServer
 from tests.lab.harness.lab import Lab
@@ -31,10 +34,19 @@ from tests.lab.harness.services import pooler
 VIRTUAL_IP = "192.0.2.100"
 SUDO_RULE = "postgres ALL=(root) NOPASSWD: /usr/sbin/ip, /usr/bin/arping"
 BALANCER = ("--applications", "balancer")
-NO_WAITING = {"failover": {"cooldown": "0s"}, "rejoin_delay": "1s"}
+NO_WAITING = {"failover": {"cooldown": "0s", "max_per_day": 100}, "rejoin_delay": "1s"}
 CLIENT = {"rate": 20, "connect_timeout_s": 2, "write_timeout_s": 2, "reconnect_pause_s": 0.05}
-FAULTS: Mapping[str, Callable[[InstalledCluster], object]] = {
-    "switchover": lambda cluster: cluster.monitor.failoverd("switchover", "--yes", timeout_s=120),
+
+
+def switch_over(cluster: BootedCluster) -> None:
+    if isinstance(cluster, InstalledCluster):
+        cluster.monitor.failoverd("switchover", "--yes", timeout_s=120)
+    else:
+        patroni.switch_over(cluster.primary, cluster.standbys[0])
+
+
+FAULTS: Mapping[str, Callable[[BootedCluster], object]] = {
+    "switchover": switch_over,
     "crash": lambda cluster: cluster.kill_postmasters(cluster.primary),
     "lost host": lambda cluster: cluster.power_off(cluster.primary),
 }
@@ -68,7 +80,7 @@ def add_routes(cluster: InstalledCluster) -> dict[str, str]:
     return {"HAProxy": haproxy.address, "PgBouncer": pooler.ADDRESS, "virtual IP": VIRTUAL_IP}
 
 
-def wait_for_commits(cluster: InstalledCluster, clients: Mapping[str, Ledger]) -> None:
+def wait_for_commits(cluster: BootedCluster, clients: Mapping[str, Ledger]) -> None:
     since = time.time()
     for route, client in clients.items():
         cluster.wait_until(
@@ -81,13 +93,27 @@ def longest_gap_s(client: Ledger, since: float) -> float:
     return max(later - earlier for earlier, later in itertools.pairwise(times))
 
 
-def trial(cluster: InstalledCluster, clients: Mapping[str, Ledger], fault: str) -> list[float]:
-    """Return the outage of each client, and leave the cluster ready for the next trial."""
-    cluster.wait_until(
-        lambda: not cluster.status()["switchover_obstacles"],
-        RECOVERY_S,
-        "the standby could take over",
-    )
+def wait_until_ready(cluster: BootedCluster) -> None:
+    if isinstance(cluster, InstalledCluster):
+        cluster.monitor.failoverd("ack", check=False)
+        cluster.wait_until(
+            lambda: not cluster.status()["switchover_obstacles"],
+            RECOVERY_S,
+            "the standby could take over",
+        )
+        cluster.wait_for_short_lease()
+    else:
+        cluster.wait_until_recovered()
+        cluster.primary.wait_for_sql(HAS_SYNCHRONOUS_STANDBY, "t", RECOVERY_S)
+        cluster.wait_until(
+            lambda: patroni.answers(cluster.standbys[0], "/sync"), RECOVERY_S, "it is published"
+        )
+        cluster.sync()  # A power cut must not tear the configuration that it has rewritten.
+
+
+def trial(cluster: BootedCluster, clients: Mapping[str, Ledger], fault: str) -> list[float]:
+    """Return the outage of each client, and leave the cluster protected."""
+    wait_until_ready(cluster)
     wait_for_commits(cluster, clients)
     time.sleep(1 + random.random())  # Pick a moment in the polling cycles.
     old, since = cluster.primary, time.time()
@@ -96,20 +122,31 @@ def trial(cluster: InstalledCluster, clients: Mapping[str, Ledger], fault: str) 
     wait_for_commits(cluster, clients)
     cluster.power_on(old)
     cluster.wait_until_protected()
-    cluster.assert_never_two_primaries(since)
+    if isinstance(cluster, InstalledCluster):
+        cluster.assert_never_two_primaries(since)
+        cluster.assert_nothing_lost()
     outages = [longest_gap_s(client, since) for client in clients.values()]
     print(fault, *(f"{outage:.2f}" for outage in outages), flush=True)
-    cluster.monitor.failoverd("ack", check=False)
     return outages
 
 
-def measure(lab: Lab, trials: int) -> Outages:
-    cluster = InstalledCluster.build(lab, kind=Server, setup_options=BALANCER)
+def watched_by_failoverd(lab: Lab) -> tuple[BootedCluster, dict[str, Ledger]]:
+    cluster = InstalledCluster.build(lab, kind=Server, setup_options=BALANCER, defaults=True)
     clients = {"direct": cluster.ledger}
     for route, address in add_routes(cluster).items():
         # The direct clients check for two primaries. A pooled session does not know its timeline.
         clients[route] = lab.keep(Ledger(lab.app, {"proxy": address}, **CLIENT))
     cluster.wait_until_protected()
+    return cluster, clients
+
+
+def watched_by_patroni(lab: Lab) -> tuple[BootedCluster, dict[str, Ledger]]:
+    settings = {"postgresql": {"use_pg_rewind": True}}
+    cluster = PatroniCluster.build(lab, synchronous=True, fastest=True, settings=settings)
+    return cluster, {PATRONI: cluster.ledger}
+
+
+def measure(cluster: BootedCluster, clients: Mapping[str, Ledger], trials: int) -> Outages:
     outages = {}
     for fault in FAULTS:
         by_route = zip(*(trial(cluster, clients, fault) for _ in range(trials)), strict=True)
@@ -138,12 +175,18 @@ def main() -> None:
     parser.add_argument("--trials", type=int, default=5)
     parser.add_argument("--write", type=Path)
     parser.add_argument("--directory", type=Path, help="keep the logs in this empty directory")
+    parser.add_argument("--without-patroni", action="store_true")
     options = parser.parse_args()
-    with (
-        tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
-        Lab.start(options.directory or Path(directory)) as lab,
-    ):
-        outages = measure(lab, options.trials)
+    if not options.without_patroni and not patroni.is_installed():
+        parser.error("Patroni could not be installed. Pass --without-patroni to go on without it.")
+    outages: dict[str, dict[str, Sequence[float]]] = {fault: {} for fault in FAULTS}
+    for build in [watched_by_failoverd, *([] if options.without_patroni else [watched_by_patroni])]:
+        with tempfile.TemporaryDirectory(prefix="failoverd-bench-") as temporary:
+            directory = (options.directory or Path(temporary)) / build.__name__
+            directory.mkdir()
+            with Lab.start(directory) as lab:
+                for fault, by_route in measure(*build(lab), options.trials).items():
+                    outages[fault] |= by_route
     lines = table(outages, options.trials)
     print(*lines, sep="\n")
     if options.write is not None:

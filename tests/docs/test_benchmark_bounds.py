@@ -43,7 +43,7 @@ def slots_regressions(factor, _):
 
 def routes_regressions(factor, _):
     return routes.regressions({
-        fault: {"direct": [figures[1]], "virtual IP": [factor * figures[-1]]}
+        fault: {"direct": [figures[1]], "virtual IP": [factor * figures[4]]}
         for fault, figures in rows("routes")
     })  # fmt: skip
 

@@ -68,18 +68,18 @@ def test_readme_repeats_the_measured_outages():
         cells = re.search(rf"^\| {re.escape(row)} \|(.*)\|$", text, re.MULTILINE)[1].split("|")
         return [float(cell) for cell in cells]
 
-    crash, hang = figures("crash")[1], figures("hang")[1]
-    lost_host, with_patroni = figures("1. the primary's host is lost")
+    routes, hang = page.partition("<!-- routes: begin -->")[2], figures("hang")[1]
+    _, crash, proxied_crash, *_ = figures("crash", routes)
+    _, lost_host, proxied_lost_host, *_, with_patroni = figures("lost host", routes)
     headline = re.search(r"\*\*It is fast.\*\*(.*?)\n- ", readme, re.DOTALL)[1]
     assert re.findall(r"([\d.]+) s\b", headline) == [
-        f"{crash:.1f}", f"{lost_host:.0f}", f"{with_patroni:.0f}",
+        f"{crash:.1f}", f"{lost_host:.1f}", f"{with_patroni:.0f}",
     ]  # fmt: skip
-    routes = page.partition("<!-- routes: begin -->")[2]
     reboot, _, patroni_reboot, *_ = figures("idle", page.partition("<!-- reboot: begin -->")[2])
     assert f"where Patroni needs {patroni_reboot:.1f} s" in readme
     assert re.findall(r"\| ([\d.]+) s (?=\|)", readme) == [
-        f"{crash:.1f}", f"{figures('crash', routes)[2]:.1f}", f"{reboot:.1f}", f"{hang:.1f}",
-        f"{lost_host:.0f}", f"{figures('lost host', routes)[2]:.0f}",
+        f"{crash:.1f}", f"{proxied_crash:.1f}", f"{reboot:.1f}", f"{hang:.1f}",
+        f"{lost_host:.1f}", f"{proxied_lost_host:.1f}",
         f"{figures('its data disk hangs')[1]:.0f}",
         f"{figures('half of its packets are lost')[1]:.0f}",
     ]  # fmt: skip
