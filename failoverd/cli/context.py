@@ -11,7 +11,8 @@ from typing import Any, NoReturn, cast
 import click
 
 from failoverd import changes
-from failoverd.cli.client import (
+from failoverd.text import listed
+lazy from failoverd.cli.client import (
     DEFAULT_CONFIG,
     OtherDaemon,
     Remote,
@@ -22,11 +23,10 @@ from failoverd.cli.client import (
     is_loaded_file,
     socket_path,
 )
-from failoverd.observability.documents import OfferedCommand, Status
-from failoverd.text import listed
 lazy from failoverd.config.document import ConfigurationErrors
 lazy from failoverd.config.load import load
 lazy from failoverd.config.models import Configuration
+lazy from failoverd.observability.documents import OfferedCommand, Status
 
 EXIT_REFUSED, EXIT_USAGE, EXIT_UNREACHABLE, EXIT_TIMED_OUT, EXIT_CONFIG = 1, 2, 3, 4, 78
 HTTP_FAILED = 500

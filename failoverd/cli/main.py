@@ -13,13 +13,13 @@ import click
 
 from failoverd import __version__
 from failoverd.cli.change_report import asks_for_report, change_report
-from failoverd.cli.client import TimedOut, TooOld, Unreachable, remote
 from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, EXIT_USAGE, Context, fail
 from failoverd.cli.options import split_global_options, yes_option
-from failoverd.cli.waiting_commits import reload_warning, report_hang_without_daemon
 from failoverd.core.facts.versions import NEWEST_MAJOR, OLDEST_MAJOR
 lazy from failoverd.cli.check_direct import with_found_server
+lazy from failoverd.cli.client import TimedOut, TooOld, Unreachable, remote
 lazy from failoverd.cli.status import node_table, status_screen
+lazy from failoverd.cli.waiting_commits import reload_warning, report_hang_without_daemon
 lazy from failoverd.cli.watch import watch as watch_on
 lazy from failoverd.config.files import SecretMissing, first_line
 lazy from failoverd.config.grants import grants as statements

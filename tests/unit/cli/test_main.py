@@ -48,8 +48,9 @@ def test_pending_redirect_makes_the_command_fail(capsys):
 
 @pytest.mark.long
 def test_version_imports_no_command():
-    code = "import sys, failoverd.cli.main; print('failoverd.cli.setup' in sys.modules)"
-    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "False\n"
+    code = "import sys, failoverd.cli.main; print(*sys.modules)"
+    modules = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert {"failoverd.cli.setup", "failoverd.cli.client"}.isdisjoint(modules)
 
 
 def test_every_command_is_registered_in_exactly_one_section():
