@@ -189,13 +189,13 @@ works_here() {
 
 is_gone_or_foreign() {
 	read_stat "$1" || return 0
-	owner=$(stat -c %u:%g "$1" 2>/dev/null) || return 0
-	[ "${owner%:*}" != "$OWNER" ] || { [ "${owner#*:}" != "$(id -g)" ] && has_other_postmaster "$1"; }
+	owner=$(stat -c %u "$1" 2>/dev/null) || return 0
+	[ "$owner" != "$OWNER" ] || has_other_postmaster "$1"
 }
 
 # Succeed if the process belongs to a running postmaster that is not this server's, according to both
 # postmaster.pid and its command line. The kernel hides the working directory of a process with
-# another group, even from the same user. Call read_stat first.
+# another group or more capabilities, even from the same user. Call read_stat first.
 has_other_postmaster() {
 	its_postmaster=${1#/proc/} own_postmaster=''
 	! is_child "$its_postmaster" || its_postmaster=$PARENT

@@ -156,13 +156,18 @@ async def test_readiness_reports_a_file_that_the_server_cannot_read(primary):
     assert answer.fields["unreadable"] == (str(file),), answer.run.output
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="it changes the group")
-async def test_server_with_another_group_is_ignored_only_if_it_is_another_server(
-    installation, work_dir, running
+@pytest.mark.skipif(os.geteuid() != 0, reason="it changes the credentials")
+@pytest.mark.parametrize(
+    "credentials",
+    ["--regid=bin", "--regid=daemon --inh-caps=+chown --ambient-caps=+chown"],
+    ids=["another group", "a capability"],
+)
+async def test_hidden_server_is_ignored_only_if_it_is_another_server(
+    installation, work_dir, running, credentials
 ):
-    def start(name, group):
+    def start(name, credentials):
         """Use a user of its own: a concurrent demo's servers cannot be inspected either."""
-        become = ("setpriv", "--reuid=daemon", f"--regid={group}", "--clear-groups")
+        become = ("setpriv", "--reuid=daemon", *credentials.split(), "--clear-groups")
         server = replace(installation, become=become).server(name, work_dir)
         shutil.copytree(installation.template, server.data_dir)
         postgres.write_settings(server)
@@ -170,7 +175,7 @@ async def test_server_with_another_group_is_ignored_only_if_it_is_another_server
         postgres.start(running(server))
         return server
 
-    primary, other = start("pg1", "daemon"), start("other", "bin")
+    primary, other = start("pg1", "--regid=daemon"), start("other", credentials)
 
     async def status(server):
         host = LocalHost(NodeName(server.name), servers.monotonic, primary.become)
