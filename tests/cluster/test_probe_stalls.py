@@ -199,7 +199,7 @@ async def test_late_answer_keeps_the_session_and_counts_as_a_sign_of_life(polled
 async def test_session_is_watched_closely_only_until_it_answers_again(polled):
     session = polled[2].held
     tcp = session._wire._socket
-    await session.row("select pg_sleep(0.2)", timeout_s=0.05)
+    await session.row("select pg_sleep(1)", timeout_s=0.05)
     assert tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
     assert (await session.row("select 1", timeout_s=5)).ok
     assert not tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
