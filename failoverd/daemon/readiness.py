@@ -332,6 +332,7 @@ class ReadinessMonitor:
             await findings.collect(
                 nodes, self._watched.policy, self._inputs.probe_own_host(), scope
             )
+            await self._update_inventory()
             probed.set()
         if nodes is not self._watched.nodes:
             return
@@ -349,6 +350,12 @@ class ReadinessMonitor:
         if nodes is self._watched.nodes:
             self._judged = situation
             self.judge()
+
+    async def _update_inventory(self) -> None:
+        primary = self._watched.machine.memory.primary
+        is_steady = self.is_of_now and not must_wait(self._watched)
+        if is_steady and primary in self._nodes and not self._can_wait(primary):
+            await self._findings.update_inventory(self._nodes[primary])
 
     def _can_wait(self, name: NodeName) -> bool:
         """Return whether a node is slow, and its last results may stand meanwhile (rule 35)."""

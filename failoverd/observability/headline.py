@@ -138,7 +138,10 @@ def _loss_forecast(status: Status) -> str:
     if _relies_on_doubtful_keeper(status):
         return ""
     if unlogged := status.get("unlogged_data"):
-        return f"A failover would lose no commit to a logged table, but {unlogged} would be lost."
+        return (
+            "A failover would lose no commit to a logged table."
+            f" As of the last check, {unlogged} would be lost."
+        )
     return "A failover would lose no commit."
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from failoverd import clock
 from failoverd.config.models import Agent, AnyRung, Stop
 from failoverd.core.facts.cluster import Look, Outcome
+from failoverd.core.facts.unreplicated import UNLOGGED
 from failoverd.core.facts.values import Instant, NodeName
 from failoverd.core.policy import Policy
 from failoverd.core.readiness import steps
@@ -32,6 +33,7 @@ from failoverd.survey.probes import (
 from failoverd.survey.rehearse import rehearse
 from failoverd.transport.addresses import missing_name, resolve
 from failoverd.transport.fence_agent import PowerState, power
+from failoverd.transport.inventory import parse_inventory
 
 SQL_S, HOST_S = 3.0, 8.0
 
@@ -43,6 +45,10 @@ SCAN_S = 20.0
 """The timeout for a step that takes longer the more relations there are."""
 SCAN_EVERY_S, SCAN_AFTER_PROBLEM_S = 3600.0, 300.0
 """The interval between such steps, unless the cluster changes or an operator asks."""
+LIST_EVERY_S, LIST_UNLOGGED_EVERY_S = 240.0, 45.0
+"""The interval for listing the primary's unreplicated data, without and with unlogged data."""
+LIST_REST_FACTOR = 100
+"""How many times its own duration must pass before that listing is repeated."""
 
 TRIES, TRIES_IN_SILENCE = 2, 3
 """How often a failing readiness probe is attempted: normally, and if it gets no response.
@@ -77,6 +83,8 @@ class ReadinessFindings(Findings):
     data_turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(2))
     """Limits the comparisons of data, which must leave SSH sessions to the primary for a fence."""
     _scans: dict[NodeName, Turn] = field(default_factory=dict)
+    _listings: dict[NodeName, tuple[Instant, float]] = field(default_factory=dict)
+    """When each node's unreplicated data was last listed between two scans, and the duration."""
 
     async def collect(
         self,
@@ -162,6 +170,24 @@ class ReadinessFindings(Findings):
         host = self.hosts.get(node.name)
         if host and not self.completions.record(turn, steps.DATABASES, timed_out=answer.timed_out):
             self.hosts[node.name] = with_databases(host, answer)
+
+    async def update_inventory(self, primary: Node) -> None:
+        """List the primary's unreplicated data again if that is due, because `status` names it."""
+        name, began_at = primary.name, clock.monotonic()
+        if not (scan := self._scans.get(name)) or not self._can_query_on_host(name):
+            return
+        known = self.hosts[name].inventory
+        has_unlogged = known is None or known.only(UNLOGGED).objects
+        listed_at, duration_s = self._listings.get(name, (scan.began_at, 0.0))
+        interval_s = LIST_UNLOGGED_EVERY_S if has_unlogged else LIST_EVERY_S
+        interval_s = max(interval_s, LIST_REST_FACTOR * duration_s)
+        if began_at - max(listed_at, scan.began_at) < interval_s:
+            return
+        answer = await inspect_databases(primary.host, primary.arguments, SCAN_S, "unlogged")
+        self._listings[name] = began_at, answer.run.duration_s
+        inventory = None if answer.timed_out else parse_inventory(answer.fields)
+        if inventory is not None and self._scans.get(name) is scan and name in self.hosts:
+            self.hosts[name] = replace(self.hosts[name], inventory=inventory)
 
     async def _size(self, node: Node, turn: Turn) -> None:
         if not self.server_looks[node.name].ok:

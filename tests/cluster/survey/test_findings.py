@@ -2,9 +2,11 @@
 
 import asyncio
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
+from failoverd import clock
 from failoverd.core.readiness.survey import DaemonHostReadiness
 from failoverd.demo import postgres
 from failoverd.survey.findings import ReadinessFindings, Scope
@@ -36,6 +38,26 @@ async def test_routine_round_reads_neither_relations_nor_their_files(primary):
     assert findings.servers["pg1"].databases_bytes > size
     host = findings.hosts["pg1"]
     assert (len(host.inventory.objects), host.inspected_databases, host.database_count) == (1, 2, 2)
+
+
+async def test_inventory_follows_unlogged_tables_between_two_scans(primary, monkeypatch):
+    findings, node = ReadinessFindings(), effect_context(primary).nodes["pg1"]
+    await collect(findings, node)
+    monkeypatch.setattr("failoverd.survey.findings.LIST_REST_FACTOR", 0)
+
+    async def names_after(statement, delay_s):
+        postgres.sql(primary, statement)
+        now = clock.monotonic() + delay_s
+        with monkeypatch.context() as patch:
+            patch.setattr("failoverd.survey.findings.clock", Mock(monotonic=lambda: now))
+            await findings.update_inventory(node)
+        return [table.name for table in findings.hosts["pg1"].inventory.objects]
+
+    assert await names_after("create unlogged table baskets as select 1", 50) == []
+    assert await names_after("select", 300) == ["public.baskets"]
+    assert await names_after("drop table baskets", 350) == []
+    monkeypatch.setattr("failoverd.survey.findings.LIST_REST_FACTOR", 1e9)
+    assert await names_after("create unlogged table carts as select 1", 1000) == []
 
 
 def delay_calls(node, monkeypatch, delay_s):

@@ -173,8 +173,8 @@ def test_forecast_names_the_unlogged_rows_that_a_failover_would_lose():
     rows = Inventory((Unreplicated(UnreplicatedKind.UNLOGGED_TABLE, "public.staging"),))
     pair.happens(Observed(pair.machine.view, inventory=rows))
     assert pair.status["headline"][1].endswith(
-        "no commit to a logged table,"
-        " but the rows of the unlogged table public.staging would be lost."
+        "no commit to a logged table."
+        " As of the last check, the rows of the unlogged table public.staging would be lost."
     )
 
 
