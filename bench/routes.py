@@ -22,10 +22,11 @@ from pathlib import Path
 from bench import bounds, patroni
 from bench.page import medians, write
 from bench.patroni_cluster import PatroniCluster
+from bench.ready import wait_until_ready
 from bench.unattended import PATRONI
 from tests.lab.harness.clients.health_checks import PrintedProxy
 from tests.lab.harness.clients.ledger import Ledger
-from tests.lab.harness.clusters.booted import HAS_SYNCHRONOUS_STANDBY, RECOVERY_S, BootedCluster
+from tests.lab.harness.clusters.booted import BootedCluster
 from tests.lab.harness.clusters.installed import InstalledCluster
 from tests.lab.harness.hosts.powered import DebianServer
 from tests.lab.harness.lab import Lab
@@ -91,24 +92,6 @@ def wait_for_commits(cluster: BootedCluster, clients: Mapping[str, Ledger]) -> N
 def longest_gap_s(client: Ledger, since: float) -> float:
     times = [since, *(commit.at for commit in client.commits_since(since))]
     return max(later - earlier for earlier, later in itertools.pairwise(times))
-
-
-def wait_until_ready(cluster: BootedCluster) -> None:
-    if isinstance(cluster, InstalledCluster):
-        cluster.monitor.failoverd("ack", check=False)
-        cluster.wait_until(
-            lambda: not cluster.status()["switchover_obstacles"],
-            RECOVERY_S,
-            "the standby could take over",
-        )
-        cluster.wait_for_short_lease()
-    else:
-        cluster.wait_until_recovered()
-        cluster.primary.wait_for_sql(HAS_SYNCHRONOUS_STANDBY, "t", RECOVERY_S)
-        cluster.wait_until(
-            lambda: patroni.answers(cluster.standbys[0], "/sync"), RECOVERY_S, "it is published"
-        )
-        cluster.sync()  # A power cut must not tear the configuration that it has rewritten.
 
 
 def trial(cluster: BootedCluster, clients: Mapping[str, Ledger], fault: str) -> list[float]:
