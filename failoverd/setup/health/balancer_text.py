@@ -29,17 +29,19 @@ listen postgres_{name}
     # With SELinux, run on this host: setsebool -P haproxy_connect_any 1
     bind *:5432
     mode tcp
-    timeout connect 5s
+    timeout connect 500ms
     timeout check 5s
     timeout client 24h
     timeout server 24h
-    retries 0
+    retries 9
+    option redispatch 1
     option clitcpka
     option httpchk OPTIONS /primary
     default-server {timing} on-marked-down shutdown-sessions"""
 """The name has a prefix, because the haproxy.cfg that Red Hat ships has a proxy named `main`.
 
-Retries are off, because HAProxy would hold a client for a second after each refusal.
+A connection that is still being opened outlives the removal of its node. Short attempts, each of
+which chooses the node anew, take it to the new primary, and together last through a cut of 5 s.
 
 PostgreSQL's keepalives reach only HAProxy. Without `clitcpka`, a client whose host is lost would
 keep its session and its locks until `timeout client`.
