@@ -65,12 +65,13 @@ def wanted_effects(machine: Machine, policy: Policy) -> tuple[effects.Effect, ..
     is_active = machine.in_procedure or isinstance(machine.state, states.Paused)
     only_disarms = observing or (machine.is_held and not is_active)
     wanted = (
+        # Load balancers wait for the record, and a host runs actions in the order of their arrival.
+        *(() if observing else primary_record_effects(machine)),
         *(disarm_effects(machine) if only_disarms else effects_of_state(machine, policy)),
         *(() if observing else restart_effects(machine)),
         *(() if observing else hold_effects(machine, policy)),
         *rolling_restart_effects(machine, policy),
         *(effect for effect in gate_effects(machine) if not (observing and effect.closed)),
-        *(() if observing else primary_record_effects(machine)),
         *measure_divergence_effects(machine),
     )
     return tuple(
