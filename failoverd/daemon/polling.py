@@ -109,6 +109,8 @@ class _NodePolling:
     hurry: asyncio.Event = field(default_factory=asyncio.Event)
     cause: Cause = Cause.BEAT
     """The reason for the next poll."""
+    began_at: Instant = Instant(0.0)
+    """When the latest poll began."""
     died_at: Instant | None = None
     """When this node was last polled early because failoverd's session on it had closed."""
     prepared_in: SqlSession | None = None
@@ -230,18 +232,20 @@ class Polling:
             return
         self._hastened = due
         delay = max(0.0, due - clock.monotonic())
-        asyncio.get_running_loop().call_later(delay, self._poll_again)
+        asyncio.get_running_loop().call_later(delay, self._poll_again, due)
         if delay and machine.memory.primary in self._watches:
             self._watches[machine.memory.primary].probe.open_ahead(policy.timeout_s)
 
-    def _poll_again(self) -> None:
+    def _poll_again(self, due: Instant) -> None:
         machine = self._watched.machine
+        primary = machine.memory.primary
         # A standby may not have noticed the crash yet either.
         if machine.diagnosis is Diagnosis.UNCLEAR:
             for name in self._watches:
                 self._hurry(name, Cause.DOUBT)
-        elif machine.memory.primary is not None:
-            self._hurry(machine.memory.primary, Cause.SECOND_LOOK)
+        # A poll that has begun since then is the second look, and a third would slow the fence.
+        elif primary in self._watches and self._watches[primary].began_at < due:
+            self._hurry(primary, Cause.SECOND_LOOK)
 
     async def _watch(self, name: NodeName) -> None:
         """Poll one node at its interval, and whenever an early poll is requested."""
@@ -266,6 +270,7 @@ class Polling:
                 is_session_open=primary is not None and self.held(primary) is not None,
             )  # fmt: skip
             self._in_flight.add(name)
+            watch.began_at = now
             with lag:
                 report = await watch.probe.round(
                     attention, self._probe_standbys_now, lag.worst_since, cause

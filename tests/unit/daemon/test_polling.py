@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from failoverd import clock
 from failoverd.daemon import polling
 from failoverd.daemon.poll_schedule import LoopLag, PollBudget, SharedResources
 from tests.support.builders import PAIR, PG1, PG2, dead, healthy, streaming, watching
@@ -46,6 +47,7 @@ async def polled(monkeypatch, together_s, held=None, round_trip_s=0.0):
     async with asyncio.TaskGroup() as group:
         tasks = poller.begin(group)
         await asyncio.sleep(0)
+        finish_probe.poller = poller
         yield finish_probe, views
         for task in tasks:
             task.cancel()
@@ -96,3 +98,12 @@ async def test_earlier_report_is_not_replaced_by_a_later_one(monkeypatch):
             await finish_probe(PG1, dead(), at=101.0),
         )
         assert views == [{PG1: first}, {PG1: second}]
+
+
+@pytest.mark.parametrize(("due_in_s", "polls_again"), [(-1, False), (1, True)])
+async def test_poll_in_progress_is_the_second_look_if_it_began_late_enough(
+    monkeypatch, due_in_s, polls_again
+):
+    async with polled(monkeypatch, 600) as (finish_probe, _):
+        finish_probe.poller._poll_again(clock.monotonic() + due_in_s * 600)
+        assert finish_probe.poller._watches[PG1].hurry.is_set() == polls_again
