@@ -6,6 +6,7 @@ Only announced work excuses an outage. The result is only reported, and affects 
 """
 
 import enum
+import math
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -27,6 +28,9 @@ from failoverd.text import span
 
 DOWN_AFTER_S = 15.0
 """How long there must be no evidence that a primary accepts writes, before they count as down."""
+
+IN_SIGHT_S = 10.0
+"""How much older than a standby's a primary's answer may be. A slow poll can take longer."""
 
 
 class Excuse(enum.StrEnum):
@@ -109,12 +113,13 @@ class WriteWatch:
         A primary that answers is judged by its answers, because it also writes WAL while its
         commits hang or while it turns every new session away.
         """
-        for node in machine.writers:
-            if (server := machine.view.server(node)) and server.written_lsn:
-                self._wal_end = server.written_lsn, server.seen_at
-                return
         servers = (report.server for report in machine.view.nodes.values())
         ends = [(s.received_lsn, s.seen_at) for s in servers if s and s.streams and s.received_lsn]
+        recent = max((seen_at for _, seen_at in ends), default=-math.inf) - IN_SIGHT_S
+        for server in map(machine.view.server, machine.writers):
+            if server and server.written_lsn and server.seen_at > recent:
+                self._wal_end = server.written_lsn, server.seen_at
+                return
         if not ends:
             return
         latest, known = max(ends), self._wal_end or max(ends)

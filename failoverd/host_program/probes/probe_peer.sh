@@ -5,6 +5,10 @@
 # file, which says `-` until it is replaced by the exit status: 0 (accepting), 1 (rejecting), 2 (no
 # connection) or 3 (no attempt).
 
+# pg_isready sends no password, and any refusal is an answer. A handshake would cost a busy server far
+# more, and libpq would repeat the refused attempt without it.
+WITHOUT_ENCRYPTION='sslmode=disable gssencmode=disable'
+
 # name_login_probe HOST: set LOGIN_PROBE to that file. An empty HOST means the Unix socket.
 name_login_probe() { LOGIN_PROBE=/dev/shm/failoverd-logins.$ME/${1##*/}.$FD_port; }
 
@@ -21,7 +25,7 @@ start_login_probe() {
 		centiseconds "$2"
 		{
 			"$FD_bin_dir/pg_isready" -q -t 0 -h "${1:-$FD_socket_dir}" -p "$FD_port" \
-				-d "keepalives_idle=1 keepalives_interval=1 tcp_user_timeout=$((NUMBER * 10 + 500))"
+				-d "$WITHOUT_ENCRYPTION keepalives_idle=1 keepalives_interval=1 tcp_user_timeout=$((NUMBER * 10 + 500))"
 			echo "$?" 1<>"$LOGIN_PROBE"
 		} </dev/null >/dev/null 3<&- 4>&- 5>&- 6>&- 8<&- 9<&- &
 	) 2>/dev/null
@@ -88,6 +92,7 @@ verb_reach() {
 
 # Our timeout is shorter than pg_isready's, so that status 2 means a connection that failed outright.
 probe_alone() {
-	timeout -k 1 "$FD_seconds" "$FD_bin_dir/pg_isready" -q -t "$((${FD_seconds%.*} + 3))" -h "${FD_host:-$FD_socket_dir}" -p "$FD_port"
+	timeout -k 1 "$FD_seconds" "$FD_bin_dir/pg_isready" -q -t "$((${FD_seconds%.*} + 3))" -h "${FD_host:-$FD_socket_dir}" -p "$FD_port" \
+		-d "$WITHOUT_ENCRYPTION"
 	LOGIN_STATUS=$?
 }

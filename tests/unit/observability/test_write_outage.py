@@ -170,6 +170,14 @@ def test_new_wal_on_a_standby_is_evidence_while_the_primary_is_out_of_sight():
     assert not pages(cluster)
 
 
+def test_new_wal_on_a_standby_is_evidence_while_one_poll_of_the_primary_lasts():
+    cluster = pair()
+    last_report = cluster.machine.primary_report
+    for second in range(1, 30):
+        cluster.sees(lambda *_: last_report, streaming(-second * 100))
+        assert not pages(cluster)
+
+
 def test_standby_that_only_catches_up_is_no_evidence():
     cluster = paused().sees(healthy(HERE + 9000), streaming())
     for second in range(1, 20):

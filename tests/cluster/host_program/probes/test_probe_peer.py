@@ -34,6 +34,19 @@ async def test_probe_from_another_host_outlasts_its_network_timeout(primary):
         assert (answers, waiting_logins(primary)) == (["no_response"] * 4, 1)
 
 
+async def test_probe_from_another_host_asks_for_no_handshake(primary):
+    requests = asyncio.Queue()
+
+    async def serve(reader, writer):
+        requests.put_nowait(await reader.readexactly(8))
+        writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1") as server:
+        port = str(server.sockets[0].getsockname()[1])
+        await reach(host_client(primary), "5", host="127.0.0.1", port=port)
+    assert (await requests.get())[4:6] == b"\0\3", "the first message is no startup message"
+
+
 async def test_queries_add_no_login_while_one_is_unanswered(primary):
     """The first `status` of a server asks it for its start time."""
     client = host_client(primary)
