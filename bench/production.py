@@ -33,8 +33,8 @@ from bench import bounds, patroni
 from bench.idle import SETTLED_S, process_cpu_s
 from bench.page import write
 from bench.patroni_cluster import RECEIVED_TIMELINE, PatroniCluster
-from bench.ready import wait_until_ready
 from bench.saved_results import results_directory
+from bench.trial import wait_until_ready
 from bench.unattended import FAILOVERD, PATRONI
 from tests.lab.harness.clusters.booted import RECOVERY_S, BootedCluster
 from tests.lab.harness.clusters.installed import InstalledCluster

@@ -19,7 +19,6 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from bench.failover import COMMITS_A_SECOND
 from bench.page import medians, write
 from tests.lab.harness.clusters.quick import QuickCluster
 from tests.lab.harness.faults.standby_lag import fill, fill_quickly, hold_back
@@ -27,6 +26,7 @@ from tests.lab.harness.hosts.host import UNPRIVILEGED
 from tests.lab.harness.hosts.server import DATA_DIR, HOME, DatabaseHost
 from tests.lab.harness.lab import Lab
 
+COMMITS_A_SECOND = 200
 LIMIT_S = 3600
 RECONNECT_MS = 20
 MEGABYTE = 1024 * 1024

@@ -49,7 +49,7 @@ def main() -> None:
             tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
             Lab.start(Path(directory)) as lab,
         ):
-            cluster = in_sites(lab, sites, EAST, settings)
+            cluster = in_sites(lab, sites, EAST, settings, defaults=True)
             outages = sorted(crash(cluster) for _ in range(trials))
         medians.append(statistics.median(outages))
         print(f"{name}: {medians[-1]:.2f} s ({outages[0]:.2f} to {outages[-1]:.2f})", flush=True)

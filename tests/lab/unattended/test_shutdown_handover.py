@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from bench import routes
+from bench import routes, trial
 from tests.lab.harness.clients.ledger import Ledger
 from tests.lab.harness.clusters.installed import InstalledCluster
 from tests.lab.harness.hosts.powered import DebianServer, PgdgServer, Shutdown
@@ -95,7 +95,7 @@ def test_every_route_follows_and_pgbouncers_clients_only_wait(lab):
     }
     cluster.wait_until_protected()
     for way in (Shutdown.REBOOT, Shutdown.SCHEDULED_NOW):
-        routes.wait_for_commits(cluster, clients)
+        trial.wait_for_commits(cluster, clients)
         old, since = cluster.primary, time.time()
         with PooledClients(lab) as pooled:
             cluster.shut_down(old, way)
@@ -103,8 +103,8 @@ def test_every_route_follows_and_pgbouncers_clients_only_wait(lab):
             pooled.wait_for_commits(cluster.primary)
         pooled.assert_nothing_lost(cluster.primary)
         assert pooled.errors == []
-        routes.wait_for_commits(cluster, clients)  # The old primary is still off.
-        outages_s = {route: routes.longest_gap_s(c, since) for route, c in clients.items()}
+        trial.wait_for_commits(cluster, clients)  # The old primary is still off.
+        outages_s = {route: trial.longest_gap_s(c, since) for route, c in clients.items()}
         print(outages_s)  # noqa: T201
         assert max(outages_s.values()) < 5, "a lost host would take 10 s"
         cluster.power_on(old)

@@ -22,6 +22,7 @@ def in_sites(
     settings: Mapping[str, Any] | None = None,
     *,
     keeper: bool = False,
+    defaults: bool = False,
 ) -> InstalledCluster:
     """Return a protected cluster whose nodes are in `sites`, and whose daemon is in `own_site`."""
     places = {"monitor": own_site} | {f"pg{n}": site for n, site in enumerate(sites, 1)}
@@ -29,11 +30,11 @@ def in_sites(
         names = [name for name in places if places[name] == site]
         lab.network.add_remote_site(site, names, ROUND_TRIP_MS)
     cluster = InstalledCluster(lab, len(sites) - 1, InstalledCluster.server_kind)
-    cluster.places = places
+    cluster.places, cluster.has_defaults = places, defaults
     cluster.create_cluster()
     cluster.run_setup(*(["--keeper"] if keeper else []))
     nodes = {server.name: {"site": places[server.name]} for server in cluster.servers}
-    own = {"nodes": nodes} if keeper else {"nodes": nodes, "failover": LENIENT}
+    own = {"nodes": nodes} if cluster.is_synchronous else {"nodes": nodes, "failover": LENIENT}
     changes = {"clusters": {CLUSTER: merged(own, settings or {})}}
     file = cluster.monitor.etc / "config.yaml"
     document = merged(yaml.safe_load(file.read_text()), {**changes, "daemon": {"site": own_site}})
