@@ -144,6 +144,8 @@ class EffectContext:
     targets: Mapping[TargetName, RedirectTarget] = field(default_factory=dict)
     """The redirect targets, through which applications reach the primary."""
     cluster: str = ""
+    threshold_s: float = math.inf
+    """How long a primary must be silent to count as failed."""
     renewals: Renewals = field(default_factory=Renewals)
     """The renewals of the dead-man switch that this process has sent."""
     frozen_at: dict[tuple[NodeName, Epoch], Instant] = field(default_factory=dict)
@@ -247,6 +249,7 @@ def context_of_machine(
         monotonic=monotonic,
         boottime=boottime,
         poll_timeout_s=policy.timeout_s,
+        threshold_s=policy.threshold_s,
         arming=machine.dead_man,
         own_freezes=frozenset(machine.saved),
         presumed_lost=hosts_presumed_lost(machine),

@@ -266,7 +266,7 @@ UNSEEN = (
 
 STREAM_GONE_S = 2.0
 UNRESPONSIVE_HOST_TIMEOUT_S = 0.5
-"""A short timeout for probing a host that did not answer the last poll.
+"""The longest timeout for probing a host that did not answer the last poll.
 
 It is used only if another fencing method is available to fall back on.
 """
@@ -382,7 +382,12 @@ def _wal_arguments(effect: Fence, context: EffectContext) -> dict[str, str]:
 def _probe_timeout_s(effect: Fence, context: EffectContext, node: Node) -> float:
     silent = not context.view.report(node.name).host.look.ok
     can_wait = effect.attempt > 0 or len(node.rungs) == 1
-    return UNRESPONSIVE_HOST_TIMEOUT_S if silent and not can_wait else LOOK_LIMIT_S
+    if can_wait or not silent:
+        return LOOK_LIMIT_S
+    # With the next method's last probe, this one must outlast the threshold (early_failure_at).
+    doubt, now = context.memory.doubt, context.monotonic()
+    left_s = (now if doubt is None else doubt.since) + context.threshold_s - now - LAST_LOOK_S
+    return min(UNRESPONSIVE_HOST_TIMEOUT_S, max(LAST_LOOK_S, left_s))
 
 
 def _next_step_after_failure(answer: HostAnswer) -> AfterNoProof:

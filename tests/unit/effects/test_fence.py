@@ -18,7 +18,7 @@ from failoverd.effects.context import EffectContext, Node
 from failoverd.effects.fence import advice, commands
 from failoverd.transport.local import LocalHost
 from failoverd.transport.postgres import SqlAddress
-from tests.support.builders import PG1, PG2, proof, watching
+from tests.support.builders import PG1, PG2, cut_off, gone, proof, watching
 from tests.support.node_config import node
 
 FENCE = Fence(PG1, StopMode.IMMEDIATE, Epoch(2))
@@ -58,6 +58,19 @@ def test_slow_fence_command_is_cancelled_while_the_dead_man_proof_still_holds(mo
     result = asyncio.run(fence.fence(FENCE, replace(context, nodes=nodes)))
     assert isinstance(result, Fenced)
     assert tried == ["command", "dead_man"]
+
+
+@pytest.mark.parametrize(("doubted_s", "timeout_s"), [(1.0, 0.5), (2.4, 0.35), (2.75, 0.25)])
+def test_silent_host_is_probed_only_until_the_threshold_has_passed(doubted_s, timeout_s):
+    machine = watching().sees(gone(), cut_off()).machine
+    now = machine.memory.doubt.since + doubted_s
+    context = EffectContext(
+        {}, machine.memory, machine.view, StepLimits(), lambda: now, lambda: now, 1.0,
+        threshold_s=3.0,
+    )  # fmt: skip
+    rungs = (models.Stop.model_construct(), models.DeadMan.model_construct())
+    primary = replace(unreachable_node(PG1), rungs=rungs)
+    assert fence._probe_timeout_s(FENCE, context, primary) == pytest.approx(timeout_s)
 
 
 # The advice matches how the server is managed.
