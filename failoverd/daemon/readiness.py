@@ -354,7 +354,7 @@ class ReadinessMonitor:
     async def _update_inventory(self) -> None:
         primary = self._watched.machine.memory.primary
         is_steady = self.is_of_now and not must_wait(self._watched)
-        if is_steady and primary in self._nodes and not self._can_wait(primary):
+        if is_steady and primary and primary in self._nodes and not self._can_wait(primary):
             await self._findings.update_inventory(self._nodes[primary])
 
     def _can_wait(self, name: NodeName) -> bool:
