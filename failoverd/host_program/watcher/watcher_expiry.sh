@@ -12,16 +12,13 @@ has_walwriter() { titles_match -q '^postgres: (.*: )?walwriter'; }
 
 # The first kill loads no program and reads no file, because any disk may be hung.
 keep_down() {
-	! kill_known_primary || note_kill
+	kill_known_primary
 	close_session
 	close_witness_session
 	SCAN_FAILED=no
 	scan
 	[ "$SCAN_FAILED" = no ] || scan_without_forking
-	if [ -n "$PROCESSES" ] && { { has_just_expired && has_walwriter; } || may_accept_writes; }; then
-		kill_processes
-		note_kill
-	fi
+	if [ -n "$PROCESSES" ] && { { has_just_expired && has_walwriter; } || may_accept_writes; }; then kill_scanned; fi
 	# Without a start gate, only a guard keeps the server from starting again as a primary.
 	[ "$MODE" = bare ] && [ "$DEADLINE" != 0 ] && [ "$((NOW - GUARDED))" -ge 100 ] || return 0
 	GUARDED=$NOW
@@ -34,15 +31,25 @@ has_just_expired() { [ "$KILLED" = 0 ] && [ "$((NOW - DEADLINE))" -le 200 ]; }
 # Prefer the server of the watcher's own session, because on an overloaded host a search takes seconds.
 # The postmaster is suspended, so that it adds no child, and dies last, as kill_processes explains.
 kill_known_primary() {
-	read_backend || { has_just_expired && find_primary_process; } || return 1
+	read_backend || { has_just_expired && find_primary_process; } || return 0
 	if ! { signal_postmaster STOP "$PARENT" && read_children "$PARENT"; }; then
 		scan_without_forking # The kernel does not list children, or the postmaster has died.
-		kill_processes
-		return 0
+		kill_scanned
+		return
 	fi
 	# shellcheck disable=SC2086 # one word per process
-	kill -KILL $CHILDREN "$PARENT" 2>/dev/null || :
+	kill -KILL $CHILDREN "$PARENT" 2>/dev/null
+	note_kill
 }
+
+# If only the backends of a dead postmaster are left, the server has crashed, and the switch has not
+# stopped it. The daemon would otherwise restart it instead of replacing it.
+kill_scanned() {
+	kill_processes
+	each_process has_no_parent_in_scan || note_kill
+}
+
+has_no_parent_in_scan() { ! is_in_scan "$3"; }
 
 # Only a primary has a WAL writer. A crash recovery ends as a primary too, even if a guard was
 # written after it had begun.

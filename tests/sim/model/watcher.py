@@ -501,9 +501,11 @@ class Watcher:
             return False
         self.world.log(self.host.name, "is killed by its watcher")
         self.world.happened("killing", self.host)
-        self.has_killed = True
+        had_postmaster = server.postmaster
         self.world.die(server)
-        self.want_start()
+        if had_postmaster:
+            self.has_killed = True
+            self.want_start()
         return True
 
     # Starts.

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from failoverd.core.facts.dead_man import FIRED
 from failoverd.demo import postgres
 from tests.cluster.harness import servers
 from tests.cluster.harness.lease import GRANT_CS, uptime_cs
@@ -232,3 +233,19 @@ async def test_last_address_is_not_used_while_some_peer_is_no_witness(gated, sta
     await gated.arm(standby, peers=f"{witness}\nother {login}")
 
     gated.wait_for_phase("expired")
+
+
+async def test_killing_the_orphans_of_a_crash_does_not_count_as_firing(gated, standby):
+    gated.restart_through_gate()
+    await gated.arm(standby)
+    await freeze(standby)
+    writer = servers.start_committing(gated.server)
+    try:
+        os.kill(postgres.postmaster_pid(gated.server), signal.SIGKILL)
+        wait_until(lambda: len(postgres.processes(gated.server)) == 1, "one orphan is left")
+        gated.wait_until_down()
+    finally:
+        writer.kill()
+        writer.communicate()
+    gated.wait_for_phase("expired")
+    assert (await host_client(gated.server).facts()).dead_man != FIRED
