@@ -189,6 +189,9 @@ works_here() {
 
 is_gone_or_foreign() {
 	read_stat "$1" || return 0
+	# An exiting process can wait long for its turn. Source: proc_pid_stat(5), flags, and PF_EXITING.
+	flags=${stat#* * * * * }
+	[ "$((${flags%% *} & 4))" = 0 ] || return 0
 	owner=$(stat -c %u "$1" 2>/dev/null) || return 0
 	[ "$owner" != "$OWNER" ] || has_other_postmaster "$1"
 }
