@@ -69,8 +69,8 @@ def test_readme_repeats_the_measured_outages():
         return [float(cell) for cell in cells]
 
     routes, hang = page.partition("<!-- routes: begin -->")[2], figures("hang")[1]
-    _, crash, proxied_crash, *_ = figures("crash", routes)
-    _, lost_host, proxied_lost_host, *_, with_patroni = figures("lost host", routes)
+    crash, (_, lost_host, with_patroni) = figures("crash")[1], figures("lost host")
+    proxied_crash, proxied_lost_host = (figures(row, routes)[2] for row in ("crash", "lost host"))
     headline = re.search(r"\*\*It is fast.\*\*(.*?)\n- ", readme, re.DOTALL)[1]
     assert re.findall(r"([\d.]+) s\b", headline) == [
         f"{crash:.1f}", f"{lost_host:.1f}", f"{with_patroni:.0f}",
