@@ -3,8 +3,7 @@
     python -m bench.production [--trials 5] [--only failoverd] [--scale small] [--write FILE]
 
 Each tool gets one cluster, in turn, whose buffers are made dirty before every fault. Patroni has
-synchronous mode, its fastest settings, pg_rewind, and a permanent slot for the backup server.
-failoverd has the default settings, except that `rejoin_delay` is 0.
+its fastest settings, pg_rewind, and a permanent slot for the backup server. `rejoin_delay` is 0.
 A rejoin lasts from the new primary's first commit until the old one streams on the new timeline.
 A lost host is powered on after that commit.
 
@@ -34,7 +33,6 @@ from bench.idle import SETTLED_S, process_cpu_s
 from bench.page import write
 from bench.patroni_cluster import RECEIVED_TIMELINE, PatroniCluster
 from bench.saved_results import results_directory
-from bench.trial import wait_until_ready
 from bench.unattended import FAILOVERD, PATRONI
 from tests.lab.harness.clusters.booted import RECOVERY_S, BootedCluster
 from tests.lab.harness.clusters.installed import InstalledCluster
@@ -95,7 +93,7 @@ def start_lab() -> Lab:
 def build(lab: Lab, tool: str, scale: Scale, *, fastest: bool = True) -> Production:
     """Return the cluster. `fastest` selects the timing of Patroni."""
     if tool == FAILOVERD:
-        return Production.build(lab, scale, defaults=True, settings={"rejoin_delay": "0s"})
+        return Production.build(lab, scale, settings={"rejoin_delay": "0s"})
     settings = {
         "slots": {BackupServer.slot: {"type": "physical"}},
         "postgresql": {
@@ -104,9 +102,7 @@ def build(lab: Lab, tool: str, scale: Scale, *, fastest: bool = True) -> Product
             "recovery_conf": {"restore_command": ARCHIVE_SETTINGS["restore_command"]},
         },
     }
-    return Production.build(
-        lab, scale, PatroniCluster, synchronous=True, fastest=fastest, settings=settings
-    )
+    return Production.build(lab, scale, PatroniCluster, fastest=fastest, settings=settings)
 
 
 def wait_for_rejoin(old: PoweredServer, new: PoweredServer) -> None:
@@ -132,6 +128,8 @@ def inject(fault: str, cluster: BootedCluster, old: PoweredServer, new: PoweredS
 def run_trial(production: Production, fault: str) -> dict[str, float]:
     cluster = production.cluster
     old, (new,) = cluster.primary, cluster.standbys
+    if isinstance(cluster, PatroniCluster):
+        cluster.sync()  # A power cut must not tear the configuration that the last trial rewrote.
     production.dirty_buffers()
     production.wait_for_sessions()
     cluster.wait_until_protected()
@@ -141,7 +139,6 @@ def run_trial(production: Production, fault: str) -> dict[str, float]:
         cluster.wait_until(
             lambda: not cluster.monitor.failoverd("ack", check=False).returncode, RECOVERY_S, "ack"
         )
-    wait_until_ready(cluster)
     # Patroni must have published the standby's position. Then pick a moment in the polling cycle.
     time.sleep(2 + random.random())
     since = time.time()
@@ -193,9 +190,9 @@ def sample_daemon(case: str, scale: Scale, periods: int, results: Results, barri
     with start_lab() as lab:
         try:
             cluster = (
-                Production.build(lab, scale, defaults=True).cluster
+                Production.build(lab, scale).cluster
                 if case == LARGE
-                else InstalledCluster.build(lab, defaults=True)
+                else InstalledCluster.build(lab)
             )
         except BaseException:
             barrier.abort()
@@ -255,7 +252,7 @@ def broken_promises(results: Results) -> Iterator[str]:
         for trial in results.trials(FAILOVERD, fault):
             if trial["stale"]:
                 yield f"{fault}: two primaries"
-            if trial["lost"]:
+            if trial["lost"] and fault != LOST_HOST:  # Replication is asynchronous.
                 yield f"{fault}: {trial['lost']} lost commits"
 
 
