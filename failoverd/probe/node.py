@@ -495,21 +495,13 @@ class NodeProbe:
         async with asyncio.TaskGroup() as group:
             sql = group.create_task(self._probe_sql(attention))
             reached = group.create_task(self._reach_primary(attention))
-            host = group.create_task(self._probe_host(attention, sql, lag_since))
-            while not (host.done() or (attention.is_primary and self._has_answered_slowly(sql))):
-                await asyncio.wait({host}, timeout=attention.timeout_s)
-            # A slow host's probe takes many rounds, whose answers would show that it is only slow.
-            host.cancel()
+            host = await self._probe_host(attention, sql, lag_since)
         result = sql.result()
         receiver = None if result.server is None else result.server.receiver
         if receiver is not None and reached.result().outcome is Outcome.REFUSED:
             # A standby notices a crash slightly later than we do. By now it has, so query it again.
             result = await self._sql.again(result, attention.timeout_s)
-        return result, None if host.cancelled() else host.result(), reached.result()
-
-    def _has_answered_slowly(self, sql: asyncio.Task[SqlRound]) -> bool:
-        is_slow = self._budget.pace.lasting_delay_s(self._monotonic()) > 0
-        return is_slow and sql.done() and sql.result().held.ok
+        return result, host, reached.result()
 
     async def _probe_sql(self, attention: Attention) -> SqlRound:
         may_write = self._tablespaces.failure is None

@@ -6,7 +6,6 @@ import os
 import signal
 import socket
 import subprocess
-from dataclasses import replace
 
 import pytest
 
@@ -181,27 +180,6 @@ async def test_host_names_the_lock_if_no_session_is_open(pair):
         assert report.server is None
         assert report.logins_wait
         assert report.lock_wait.session.is_idle
-    await probe.close()
-    await target.host.close()
-
-
-@pytest.mark.parametrize("is_slow", [False, True])
-async def test_slow_primary_that_answers_is_not_kept_waiting_for_its_host(
-    pair, monkeypatch, is_slow
-):
-    target = node(pair, pair.servers[0])
-    probe = NodeProbe(
-        target.name, target.address, target.host, target.arguments, monotonic, lambda: None
-    )
-    await probe.round(IN_DOUBT, lambda: None, lambda _: 0.0)
-    host_answers = asyncio.Event()
-    monkeypatch.setattr(probe, "_probe_host", lambda *_: host_answers.wait())
-    monkeypatch.setattr(target.address.budget.pace, "lasting_delay_s", lambda _: float(is_slow))
-    attention = replace(IN_DOUBT, timeout_s=1.0)
-    round_ = asyncio.create_task(probe.round(attention, lambda: None, lambda _: 0.0))
-    done, _ = await asyncio.wait({round_}, timeout=30 if is_slow else 2.5)
-    assert bool(done) == is_slow
-    round_.cancel()
     await probe.close()
     await target.host.close()
 
