@@ -46,7 +46,7 @@ kill_known_primary() {
 # stopped it. The daemon would otherwise restart it instead of replacing it.
 kill_scanned() {
 	kill_processes
-	each_process has_no_parent_in_scan || note_kill
+	{ each_process has_no_parent_in_scan && ! find_postmaster; } || note_kill # It may have no child yet.
 }
 
 has_no_parent_in_scan() { ! is_in_scan "$3"; }

@@ -32,6 +32,10 @@ def forbid_forks(gated):
     subprocess.run([*gated.server.become, *limit], check=True)
 
 
+def begin_start(gated):
+    return subprocess.Popen([gated.gate.start_script], stderr=subprocess.DEVNULL)
+
+
 def pid_of_held_start(gated):
     files = (gated.server.directory / "host-state").rglob("*")
     (request,) = (file for file in files if file.name == "request")
@@ -249,3 +253,26 @@ async def test_killing_the_orphans_of_a_crash_does_not_count_as_firing(gated, st
         writer.communicate()
     gated.wait_for_phase("expired")
     assert (await host_client(gated.server).facts()).dead_man != FIRED
+
+
+@pytest.mark.campaign
+async def test_postmaster_that_is_killed_before_it_has_a_child_is_started_again(gated, standby):
+    server = gated.server
+    gated.restart_through_gate()
+    await gated.arm(standby)
+    pid_file = server.directory / "pid"  # The postmaster waits until this pipe has a reader.
+    os.mkfifo(pid_file)
+    servers.chown_to_server_user(pid_file)
+    with (server.data_dir / "postgresql.auto.conf").open("a") as settings:
+        settings.write(f"external_pid_file = '{pid_file}'\n")
+    postgres.stop(standby)
+    gated.wait_until_down()
+    with begin_start(gated):
+        wait_until(gated.gate.has_request, "the gate holds the start")
+        servers.start(standby)
+        wait_until(lambda: len(postgres.processes(server)) == 1, "the postmaster is alone")
+        postgres.stop(standby)
+        gated.wait_until_down()
+        pid_file.unlink()
+        servers.start(standby)
+        wait_until(lambda: len(postgres.processes(server)) > 2, "the server has started again")
