@@ -100,6 +100,8 @@ during a failover. It publishes the result as the metric `failoverd_ready`. So t
 repair soon, it repeats the checks every 45 s while one fails, and for 15 minutes after a warning
 has degraded [the verdict](monitoring.md#the-verdict). It runs the [rehearsals](#rehearsals) only
 once an hour, like the steps whose cost grows with the number of tables and indexes.
+It lists the primary's unlogged data every one or two minutes if there is any, and otherwise every
+five. A slow host is asked less often.
 
 A check that times out never passes. It shows its last completed result and that result's age, as a
 failure if it was one, and otherwise as a warning. A stop, restart, reload or change of roles
